@@ -1,4 +1,7 @@
-"""What deploying an application needs besides the fleet, because it uses other services or a project's files.
+"""The parts of deploying an application that use other services, such as storage and topics, or a project's files.
+
+They build on the *fleet*, which is Loggos's scheduler of *workloads* (services and jobs). An *application* is a group of
+workloads that one *fleet file* declares in TOML.
 
     workloads/   connects workloads to buckets, jobs, history and log search, and destroys applications
     artifacts/   stores uploaded code, images and builds, and promotes them between environments

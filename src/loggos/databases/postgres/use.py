@@ -1,4 +1,9 @@
-"""Finds out whether any client has used a database. Loggos's own probe signs in too, so a count of sessions cannot tell."""
+"""Finds out whether any client has used a PostgreSQL database.
+
+Loggos's own health check, the *probe*, signs in too, so a count of sessions cannot tell. Instead, queries on the primary look for
+a user's table, a connected client, or a client's statement in pg_stat_statements. `Host` gives access to the services of the node
+on which this runs.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +19,17 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host
     from loggos.fleet.state.table_rows import Task
 
-_FIRST_USER_OID: Final = 16_384
+_FIRST_USER_OID: Final = 16_384  # PostgreSQL's built-in objects have lower OIDs.
+# True if there is an ordinary, partitioned or foreign table or a materialized view that belongs to no extension, or a session
+# that is neither the superuser's nor the probe's.
 _HAS_TABLE_OR_CLIENT: Final = f"""
 SELECT EXISTS (SELECT FROM pg_class WHERE oid >= {_FIRST_USER_OID} AND relkind IN ('r', 'p', 'f', 'm')
                AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = oid AND deptype = 'e'))
     OR EXISTS (SELECT FROM pg_stat_activity
                WHERE datname = '{DATABASE}' AND usename <> '{SUPERUSER}' AND application_name <> '{PROBE}')
 """
+# A psql script that prints "t" if pg_stat_statements (LIBRARY) has recorded a statement of neither the superuser nor the probe.
+# It prints nothing if that extension is not loaded. OF_APPLICATION has the FROM and WHERE clauses.
 _HAS_RUN_STATEMENT: Final = f"""
 SELECT current_setting('shared_preload_libraries') ~ '{LIBRARY}' AND to_regclass('public.{LIBRARY}') IS NOT NULL AS known \\gset
 \\if :known

@@ -1,4 +1,8 @@
-"""Serves a launcher's port: health checks by HTTP/1.1 with keep-alive, and the requests of one line in connection.py."""
+"""Serves the API port of a *launcher*, the process that runs and supervises one replica of a Redis.
+
+The port accepts two protocols. A request that begins with "GET " is a health check by HTTP/1.1 with keep-alive, which gets 200 or
+503. Any other request is one line of words, such as another launcher's request for this replica's state, and gets one line.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,8 @@ import asyncio
 import re
 from typing import Final, Protocol, cast
 
-IDLE_S: Final = 30.0  # without a request, for at least which a connection stays open; longer than any pause between checks
+# A connection is closed after a whole period of this length without a request. It exceeds any pause between health checks.
+IDLE_S: Final = 30.0
 REQUEST_BYTES_MAX: Final = 64 << 10
 _WANTS_CLOSE: Final = re.compile(rb"(?im)^connection:.*\bclose\b")
 _PASSED: Final = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n"
@@ -14,14 +19,14 @@ _FAILED: Final = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n"
 
 
 class Responder(Protocol):
-    """The launcher, as its connections see it."""
+    """The interface through which a connection gets its answers from the launcher."""
 
     def passes(self, check: str) -> bool:
         """Return whether the instance passes the check with this path."""
         ...
 
     def answer(self, words: list[str]) -> bytes | asyncio.Future[bytes] | None:
-        """Return the answer to a line, without its end, or None if the request is unknown."""
+        """Return the answer to a line's words, without a newline, or a future of it. Return None for an unknown request."""
         ...
 
 
@@ -42,7 +47,8 @@ class ApiConnection(asyncio.Protocol):
         self._idle_timer.cancel()
 
     def pause_writing(self) -> None:
-        self._transport.abort()  # the client sends requests, and reads no answers
+        # The send buffer is full, so the client is sending requests without reading the answers.
+        self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
         self._received += data
@@ -51,6 +57,7 @@ class ApiConnection(asyncio.Protocol):
         self._serve_requests()
 
     def _serve_requests(self) -> None:
+        """Serve the complete requests in the buffer in order, and pause at one whose answer is not ready yet."""
         while not self._is_answering and not self._transport.is_closing():
             is_check = self._received.startswith(b"GET ")
             request, end, rest = self._received.partition(b"\r\n\r\n" if is_check else b"\n")
@@ -83,6 +90,7 @@ class ApiConnection(asyncio.Protocol):
             answer.add_done_callback(self._finish_answer)
 
     def _finish_answer(self, answer: asyncio.Future[bytes]) -> None:
+        """Send an answer that has become ready, and continue with the requests that were buffered meanwhile."""
         self._is_answering = False
         if not self._transport.is_closing():
             self._transport.write(answer.result() + b"\n")

@@ -1,4 +1,8 @@
-"""The configuration files of Redis and of Sentinel. Both are written afresh for each start."""
+"""Generates the configuration files of one replica's Redis and Sentinel. Both are written afresh for each start.
+
+The replica's *launcher*, the process that supervises both programs, calls this. An `Instance` describes the replica, a `Member`
+has the addresses of a replica of the same Redis, and a `Term` is an epoch of Sentinel with the address of its primary.
+"""
 
 from __future__ import annotations
 
@@ -13,19 +17,21 @@ from loggos.fleet.managed.redis import names
 from loggos.fleet.specs.workloads import Pairs
 
 GROUP: Final = "main"  # what Sentinel calls the primary and its replicas
-FENCED: Final = 99  # as min-replicas-to-write, it rejects every write
-OVERHEAD_MIB: Final = 64  # for the launcher and Sentinel
-# The shares of a replica's memory for data that replication may use.
+FENCED: Final = 99  # As min-replicas-to-write, this demands more replicas than exist, so Redis rejects every write.
+OVERHEAD_MIB: Final = 64  # the memory that is set aside for the launcher and Sentinel
+# The replication backlog gets 1/16 of the memory for data, and the output buffer for a replica may grow to 1/2 of it.
 _BACKLOG_DIVISOR: Final = 16
 _REPLICA_BUFFER_DIVISOR: Final = 2
 _SENTINEL_ID_CHARS: Final = 40
-# Before Redis 7, all of CLIENT is in @admin. RQ finds its workers by CLIENT LIST.
+# An application may use all keys, channels and commands, except administration and MIGRATE. Harmless CLIENT subcommands are
+# allowed again, because before Redis 7 all of CLIENT is in @admin. The job library RQ finds its workers by CLIENT LIST.
 _RIGHTS: Final = "~* &* +@all -@admin -migrate +client|setname +client|getname +client|id +client|list"
 
 
 def data_settings(memory_mib: int, own: Pairs) -> dict[str, str]:
-    """Return the settings of memory and persistence, in which a fleet file's `own` take precedence."""
-    data_mib = (memory_mib - OVERHEAD_MIB) // 2  # a fork for a rewrite or a replica may come to copy every page
+    """Return the settings of memory and persistence. `own` has the user's settings, which take precedence."""
+    # Data gets half of the memory, because a fork for a rewrite or for a replica may come to copy every page.
+    data_mib = (memory_mib - OVERHEAD_MIB) // 2
     return {
         "appendonly": "yes",
         "appendfsync": "everysec",
@@ -39,7 +45,10 @@ def data_settings(memory_mib: int, own: Pairs) -> dict[str, str]:
 
 
 def user_rules(logins: dict[str, str]) -> dict[str, str]:
-    """Return the ACL rules of the application's users. `default` serves clients that can send only a password."""
+    """Return the ACL rules by user, for the application's `logins`, which are passwords by user.
+
+    The user `default` accepts all of those passwords, for clients that can send only a password.
+    """
     passwords_by_user = {user: [password] for user, password in logins.items()} | {"default": list(logins.values())}
     rules = {}
     for user, passwords in passwords_by_user.items():
@@ -60,7 +69,10 @@ def _listening(instance: Instance, port: int) -> Iterator[str]:
 
 
 def server_lines(instance: Instance, primary: Term | None) -> Iterator[str]:
-    """Yield the configuration of a Redis that takes no writes and cannot be promoted, until its launcher allows that."""
+    """Yield the lines of redis.conf. Redis replicates from `primary`, or starts as a primary if that is None.
+
+    It takes no writes and cannot be promoted until its launcher changes those settings at run time.
+    """
     yield from _listening(instance, own_port())
     yield f'dir "{volume_path()}"'
     yield f"user {names.ADMIN} on >{instance.admin_password} ~* &* +@all"
@@ -81,7 +93,10 @@ def server_lines(instance: Instance, primary: Term | None) -> Iterator[str]:
 
 
 def _sentinel_id(replica: int) -> str:
-    """Return an id that the successor of a replica's machine inherits, since Sentinel counts every id that it has ever seen."""
+    """Return a Sentinel's id, which depends only on the number of its replica.
+
+    Sentinel counts every id that it has ever seen towards the majority. So a replica must keep its id on another machine.
+    """
     return hashlib.sha256(str(replica).encode()).hexdigest()[:_SENTINEL_ID_CHARS]
 
 
@@ -99,6 +114,7 @@ def sentinel_lines(instance: Instance, term: Term, replicas: Iterable[Member]) -
         ("down-after-milliseconds", DOWN_AFTER_S * 1_000),
         ("failover-timeout", DOWN_AFTER_S * 1_000),
     ]
+    # A member's port is 0 while it is not running.
     for member in replicas:
         if member.port and member.address != term.address:
             options.append(("known-replica", f"{member.host} {member.port}"))

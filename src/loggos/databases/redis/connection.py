@@ -1,4 +1,8 @@
-"""Connections to Redis, to Sentinel and to a launcher. The protocol is RESP2 for the first two, and lines for the third."""
+"""Minimal asyncio clients for Redis, for Sentinel, and for a *launcher*, the process that supervises one replica of a Redis.
+
+Redis and Sentinel speak RESP2. A launcher answers each request of one line with one line. Its *report* is the state of its
+replica, as JSON.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +22,11 @@ from loggos.lib.task_clock import TaskClock, task_timeout
 
 # The requests that a launcher answers.
 REPORT: Final = "report"
-WAKE: Final = "wake"  # asks for the report too; 0.23 rejects it, but never reports that it is settled
-SWITCHOVER: Final = "switchover"  # is followed by the administrator's password
-FAILURES: Final = (OSError, LoggosError, ValueError)  # of any call here
+# Asks for the report too, and wakes a *settled* launcher, which is one that polls slowly because nothing is changing. A launcher
+# of Loggos 0.23 rejects this request, but never receives it, because it never reports that it is settled.
+WAKE: Final = "wake"
+SWITCHOVER: Final = "switchover"  # Asks a primary to hand over to a standby. The administrator's password follows it.
+FAILURES: Final = (OSError, LoggosError, ValueError)  # the exceptions that any call in this module may raise
 
 
 class RedisError(LoggosError):
@@ -28,7 +34,11 @@ class RedisError(LoggosError):
 
 
 def trusting(instance: Instance, authority: str = "") -> ssl.SSLContext | None:
-    """Return the TLS context for connections to a Redis's instances. Its CA signs no other certificate."""
+    """Return the TLS context for connections to the replicas of a Redis, or None if the cluster does not use TLS.
+
+    `authority` is the CA's certificate as PEM, by default the one in this task's files. Host names are not checked, because that
+    CA signs certificates only for this Redis.
+    """
     if not instance.is_secured:
         return None
     context = ssl.create_default_context(cadata=authority or secret_path(names.AUTHORITY_FILE).read_text())
@@ -37,7 +47,11 @@ def trusting(instance: Instance, authority: str = "") -> ssl.SSLContext | None:
 
 
 class Connection:
-    """Connects on demand, and again after a failure. It serves one caller at a time. `timeout_s` runs on `clock`, if given."""
+    """A connection that opens on demand, and again after a failure. It serves one caller at a time.
+
+    `login` has the arguments of AUTH, if any. `timeout_s` limits each request. With a `clock`, the time for which the server was
+    starved of CPU does not count against that timeout.
+    """
 
     def __init__(
         self,
@@ -63,7 +77,7 @@ class Connection:
             self._streams = None
 
     async def call(self, *words: object) -> Any:
-        """Return the reply to a command, with text for bytes."""
+        """Send a command, and return its reply as text or as nested lists of text. Raises RedisError for an error reply."""
         async with self._exchange() as (reader, writer):
             _send(writer, _encoded(*words))
             return await _reply(reader)
@@ -80,14 +94,14 @@ class Connection:
         raise ConnectionError("it has closed the connection")
 
     async def fields(self, *words: object) -> dict[str, str]:
-        """Return the reply to INFO, or one that alternates names and values."""
+        """Send a command, and return its reply as a dict. The reply is INFO's text, or a list of alternating names and values."""
         reply = await self.call(*words)
         if isinstance(reply, list):
             return dict(zip(reply[::2], reply[1::2], strict=True))
         return dict(line.split(":", 1) for line in reply.splitlines() if ":" in line)
 
     async def ask(self, line: str) -> bytes:
-        """Return a launcher's answer."""
+        """Send a line to a launcher, and return the line with which it answers."""
         async with self._exchange() as (reader, writer):
             _send(writer, f"{line}\n".encode())
             return await reader.readuntil()
@@ -137,5 +151,6 @@ async def _reply(reader: asyncio.StreamReader) -> Any:
     if kind == "*":
         return [await _reply(reader) for _ in range(int(text))]
     if kind == "$" and int(text) >= 0:
+        # The 2 further bytes are the CRLF that ends the string.
         return (await reader.readexactly(int(text) + 2))[:-2].decode(errors="replace")
     return text

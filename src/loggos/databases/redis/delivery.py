@@ -1,4 +1,9 @@
-"""Keeps the files of a node's Redis instances current. Every agent runs this, so it imports the rest only when needed."""
+"""Keeps the description of each Redis replica on a node up to date while the replica runs.
+
+A replica, or *instance*, learns the other replicas' addresses and its logins from a file. The node's *agent*, which manages the
+node's tasks, derives that file from its copy of the cluster's replicated state (`agent.machine`). Every agent runs this loop,
+even without a Redis, so the rest of the Redis code is imported only when it is needed.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +19,8 @@ from loggos.fleet.managed.redis.names import INSTANCE_FILE
 if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host
 
-PAUSE_S: Final = 0.2  # between two rounds, so that a burst of changes costs one
-RETRY_S: Final = 1.0
+PAUSE_S: Final = 0.2  # the least time between two rounds, so that a burst of changes causes only one round
+RETRY_S: Final = 1.0  # until the next round, if a file could not be delivered
 
 
 async def keep_instances_informed(host: Host) -> None:
@@ -23,9 +28,10 @@ async def keep_instances_informed(host: Host) -> None:
     agent = host.agent
     changed = asyncio.Event()
     agent.on_change.append(changed.set)
-    while not await agent.catch_up():  # a mirror that is behind would bring back former members
+    # Wait until the agent's copy of the state is current. An outdated copy would bring back replicas that were removed.
+    while not await agent.catch_up():
         pass
-    delivered: dict[int, bytes] = {}
+    delivered: dict[int, bytes] = {}  # the content that was last written, by task id
     while True:
         changed.clear()
         fleet = agent.machine

@@ -1,7 +1,9 @@
-"""Adds to a Redis instance's report what its status is judged by, and publishes the report in a znode.
+"""Collects the evidence of a Redis replica's health, and publishes it in a znode for the status commands.
 
-The instance's launcher runs two loops from here. `keep_testing` makes a test write on the primary. `keep_publishing` adds the
-memory, the disk failures and the queues, and writes the znode, from which status.py derives the state of the whole Redis.
+Each replica, or *instance*, has a *launcher* process that supervises it and keeps a *report* of its state. The launcher runs two
+loops from here. `keep_testing` makes a test write on the primary. `keep_publishing` adds the memory use, the disk failures and
+the job queues to the report, and writes it to the instance's znode. `pace.next_round` waits for the launcher's next periodic
+tick.
 """
 
 from __future__ import annotations
@@ -27,8 +29,9 @@ from loggos.security.kazoo_tls import kazoo_options
 from loggos.security.profile import load_profile
 
 WRITE_S: Final = 5.0  # between two test writes, and the timeout of a write to the znode
-RETRY_S: Final = 1  # after a test write that has failed
-PUBLISH_S: Final = 15.0  # between two reports, unless the role, a failure or a queue's length changes
+RETRY_S: Final = 1  # until the next test write, after one has failed
+# The interval at which the report is published. A change of the role, a failure or a queue's length is published at once.
+PUBLISH_S: Final = 15.0
 # The fields of INFO that report a failure of the disk, and what Redis cannot do in each case.
 _DISK_STATUSES: Final = {
     "aof_last_write_status": "append to its file",
@@ -36,12 +39,13 @@ _DISK_STATUSES: Final = {
     "rdb_last_bgsave_status": "save a snapshot",
 }
 
-Publish = Callable[[bytes], bool]  # may block, and returns whether it has succeeded
+Publish = Callable[[bytes], bool]  # Writes a report, may block, and returns whether it has succeeded.
 
 
 def znode_writer(instance: Instance) -> Publish:
-    """Return the function that replaces this instance's znode. It fails while the cluster has no quorum."""
+    """Return the function that writes this instance's znode. That function returns False while the cluster has no quorum."""
     options = kazoo_options(load_profile(os.environ["LOGGOS_PROFILE"])) if instance.is_secured else {}
+    # The client reconnects for ever, at most 2 s apart.
     client = KazooClient(os.environ["LOGGOS_CLUSTER"], connection_retry={"max_tries": -1, "max_delay": 2}, **options)
     client.start_async()
     path = f"{namespace_of(instance.name)}/{instance.own.replica}"
@@ -58,7 +62,10 @@ def znode_writer(instance: Instance) -> Publish:
 
 
 async def keep_testing(replica: Replica) -> None:
-    """Sign in to a primary as the application does, and write a key that expires at once. This runs until it is cancelled."""
+    """While the instance is the primary, sign in as the application does and write a key that expires after 1 ms.
+
+    The outcome goes into the report. This runs until it is cancelled.
+    """
     report = replica.report
     while True:
         if not replica.is_serving:
@@ -79,10 +86,11 @@ async def keep_testing(replica: Replica) -> None:
 
 
 def _measure(replica: Replica) -> None:
-    """Copy the figures of the latest INFO into the report."""
+    """Copy the metrics of Redis's latest INFO into the report."""
     report = replica.report
     info = replica.info
     primary = replica.primary
+    # Count only the memory that Redis itself compares with `maxmemory`.
     report.used_bytes = int(info.get("used_memory", 0)) - int(info.get("mem_not_counted_for_evict", 0))
     report.limit_bytes = int(info["maxmemory"]) if info.get("maxmemory_policy") == "noeviction" else 0
     report.connections = int(info.get("connected_clients", 0))
@@ -100,6 +108,7 @@ async def keep_publishing(replica: Replica, watch: QueueWatch, publish: Publish)
         _measure(replica)
         failures = (report.obstacle, report.write_failure, report.disk_failure)
         lengths = None if watch.views is None else [(queue.name, queue.jobs) for queue in watch.views]
+        # A change in any of these values is published at once. The other metrics wait for PUBLISH_S.
         verdict = (report.is_running, report.leads, report.is_standby, bool(report.wrote_ms), failures, lengths)
         is_due = verdict != published or monotonic() >= due_s
         if is_due and await asyncio.to_thread(publish, msgspec.json.encode(replace(report, queues=watch.views))):

@@ -1,6 +1,8 @@
-"""Exports a Redis to Kubernetes, as a StatefulSet with one pod of the official image.
+"""Translates a Redis that Loggos runs into Kubernetes manifests: a StatefulSet with one pod of the official Valkey image.
 
-It has no fail-over there, because Kubernetes has no standard operator for Sentinel.
+The export of a fleet's workloads calls this, for the Redis itself and for each workload that uses it. `spec` is always the
+specification of the Redis. `prefix` begins the names of a client's variables, as QUEUE does in QUEUE_URL. The exported Redis has
+no fail-over, because Kubernetes has no standard operator for Sentinel.
 """
 
 from __future__ import annotations
@@ -15,16 +17,18 @@ from loggos.fleet.specs.workloads import WorkloadSpec
 
 REDIS_PORT: Final = 6379
 IMAGE: Final = "valkey/valkey:8"
-_IMAGE_USER: Final = 999
+_IMAGE_USER: Final = 999  # the user id under which the image runs its server
 # The configuration goes through standard input, so that no process has the password in its arguments.
 _SCRIPT: Final = 'exec valkey-server - <<END\ndir /data\nrequirepass "$PASSWORD"\n$SETTINGS\nEND\n'
 
 
 def _password(spec: WorkloadSpec, variable: str) -> Manifest:
+    """Return an `env` entry that sets `variable` to the password in the Redis's Kubernetes Secret."""
     return {"name": variable, "valueFrom": {"secretKeyRef": {"name": _secret(spec), "key": "password"}}}
 
 
 def _secret(spec: WorkloadSpec) -> str:
+    """Return the name of the Kubernetes Secret with the password, which the user must create."""
     return object_name(f"{workload_name(spec)}-login")
 
 
@@ -61,12 +65,15 @@ def manifests(spec: WorkloadSpec) -> list[Manifest]:
 
 
 def address(spec: WorkloadSpec) -> tuple[str, int]:
-    """Return the name and the port of its Service."""
+    """Return the host name and the port of the Redis's Service."""
     return workload_name(spec), REDIS_PORT
 
 
 def login_references(prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[Manifest]:
-    """Return the variables with its URL and that URL's parts."""
+    """Return the `env` entries that give a client the Redis's password, user and URL.
+
+    The password comes first, because Kubernetes expands `$(NAME)` in the URL only from earlier entries.
+    """
     url = f"redis://default:$({prefix}_PASSWORD)@{workload_name(spec)}:{REDIS_PORT}/0"
     values = {f"{prefix}_USER": "default", f"{prefix}_URL": url}
     if is_only:  # the workload uses no other Redis
@@ -76,7 +83,7 @@ def login_references(prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[
 
 
 def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
-    """Yield what behaves differently on Kubernetes."""
+    """Yield what behaves differently on Kubernetes, as pairs of the setting concerned ("" for the whole Redis) and a note."""
     command = f"kubectl create secret generic {_secret(spec)} --from-literal=password=$(openssl rand -hex 16)"
     yield "", f"it becomes one empty pod of {IMAGE}, without TLS or backups: run `{command}` first"
     if spec.count > 1:
@@ -84,7 +91,7 @@ def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
 
 
 def client_differences(prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:
-    """Yield what a workload that uses it lacks there."""
+    """Yield pairs of a setting and a note, for what a workload that uses the Redis lacks on Kubernetes."""
     name = f"{prefix}_CA_FILE"
     if any(name in REFERENCE.findall(value) for _, value in client.environment):
         yield "env", f"{name} is not set, because that Redis has no TLS"

@@ -1,4 +1,9 @@
-"""What a launcher knows about its instance. The agent replaces the file whenever an address, a member or a login changes."""
+"""The description of one Redis replica, or *instance*, and helpers that read the environment of its process.
+
+The node's *agent* starts each instance as a *task*, whose main process is the *launcher*. The agent gives the launcher an
+`Instance` as a JSON file, and replaces that file whenever an address, a member or a login changes. The *members* are the replicas
+that take part in choosing the primary.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,7 @@ class Member(msgspec.Struct, frozen=True):
     host: str = ""
     port: int = 0
     sentinel_port: int = 0
-    api_port: int = 0
+    api_port: int = 0  # the port of its launcher
 
     @property
     def address(self) -> tuple[str, int]:
@@ -31,20 +36,22 @@ class Instance(msgspec.Struct, frozen=True):
     """One replica of the Redis `name`."""
 
     name: str
-    task: int
+    task: int  # the id of the task that runs this instance
     own: Member
     others: tuple[Member, ...]
-    program: str
+    program: str  # the path of redis-server or valkey-server
     memory_mib: int
-    settings: Pairs
+    settings: Pairs  # the user's own settings for redis.conf
     admin_password: str
-    logins: dict[str, str]  # the application's passwords by user; there are two during a rotation
-    is_secured: bool = False
-    revision_ms: int = 1  # when the present revision was applied
-    resized_ms: int = 1  # since when it is known to have its present `replicas`; before that, other majorities have written
+    logins: dict[str, str]  # the application's passwords by user; there are two while the credentials are being rotated
+    is_secured: bool = False  # whether the cluster uses TLS
+    revision_ms: int = 1  # the Unix time at which the present version of the Redis's specification was applied
+    # The Unix time since which the number of replicas is known to be unchanged. Earlier writes had a majority of other members.
+    resized_ms: int = 1
     dormant: tuple[int, ...] = ()  # replicas that are no members, but whose volumes may have the newest data
 
     def __repr__(self) -> str:
+        # The default representation would show the passwords.
         return f"Instance({self.name!r}, {self.own.replica})"
 
     @classmethod
@@ -59,12 +66,12 @@ class Instance(msgspec.Struct, frozen=True):
 
 
 def secret_path(name: str) -> Path:
-    """Return the path of a file from the agent."""
+    """Return the path of a file that the agent has placed in the task's private directory."""
     return Path(os.environ["LOGGOS_SECRETS"], name)
 
 
 def volume_path() -> Path:
-    """Return the directory that outlives the task."""
+    """Return the directory of the instance's volume, which has its data and outlives the task."""
     return Path(os.environ[f"LOGGOS_VOLUME_{names.VOLUME.upper()}"])
 
 

@@ -1,8 +1,12 @@
-"""The launch step that gives a Redis's instances their files, and the workloads that use it their URL.
+"""Gives a Redis's instances their files at their start, and gives the workloads that use the Redis its URL.
 
-Before an agent starts a task, it passes the task's `Launch` (its command, variables and files) through steps such as this one.
-An instance's file lists the *members*, which take part in choosing the primary, and the *dormant* replicas, which do not run but
-may have the newest data (election.py). This module also connects an agent to running instances.
+Each node has an *agent*, which starts the node's *tasks*. Before it does, it passes the task's `Launch` (its command, variables
+and files) through steps such as `complete`. `Host` gives access to that agent: `host.agent.machine` is its copy of the cluster's
+replicated tables, and `host.keys()` is empty unless the cluster is secured with TLS.
+
+An *instance* is the task of one replica, and its main process is the *launcher*. An instance's file lists the *members*, which
+take part in choosing the primary, and the *dormant* replicas, which do not run but may have the newest data. This module also
+connects an agent to running instances.
 """
 
 from __future__ import annotations
@@ -42,7 +46,10 @@ _CLIENTS: Final = ("redis-cli", "valkey-cli")
 
 
 async def complete(host: Host, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
-    """Return the launch of an instance or of a client. Raises LaunchError."""
+    """Return the launch with an instance's files added, or with the variables of each Redis that the task uses.
+
+    Raises LaunchError.
+    """
     if spec.redis is not None:
         credentials = await DatabaseStep(host).credentials(spec.name)
         files = {
@@ -55,18 +62,23 @@ async def complete(host: Host, task: Task, spec: WorkloadSpec, launch: Launch) -
     used = [row.name for row in map(machine.workloads.get, spec.uses) if row and machine.spec_of(row).redis is not None]
     for name in used:
         launch = await _with_url(host, name, variable_prefix(spec, name), launch, is_only=len(used) == 1)
+    # A session is a user's `loggos fleet exec`. If it runs redis-cli on the Redis itself, it is signed in automatically.
     if spec.session is not None and used == [spec.session.workload] and launch.command[0] in _CLIENTS:
         launch = _signed_in(launch, variable_prefix(spec, used[0]), is_secured=bool(host.keys()))
     return launch
 
 
 def members_of(fleet: FleetTables, name: str, own: Task) -> list[Member]:
-    """Return the replicas that may have data, apart from those that a lower `replicas` has ended."""
+    """Return the members of the Redis `name`: the replica of the task `own`, and the others whose volumes may have data.
+
+    A replica that the user has scaled away stops being a member once its task has ended.
+    """
     tasks = {volume: task for task in fleet.open_tasks_of(name) if not task.is_orphaned for volume in task.volumes}
     members = []
     for volume in fleet.volumes_of(name):
         is_wanted = volume.replica < fleet.workloads[name].replicas or volume.id in tasks
-        # A copy that has no node yet is not waited for, so that a cluster can be restored on one machine.
+        # A volume's `source` is the backup from which a restore fills it. Such a volume counts only once it has a task, so that a
+        # cluster can be restored on one machine without waiting for the other replicas.
         is_being_copied = volume.state is VolumeState.NEW and bool(volume.source) and volume.id in tasks
         may_have_data = volume.has_data or is_being_copied
         if volume.name == names.VOLUME and (volume.id in own.volumes or (is_wanted and may_have_data)):
@@ -87,7 +99,10 @@ def members_of(fleet: FleetTables, name: str, own: Task) -> list[Member]:
 
 
 def dormant_of(fleet: FleetTables, own: Task, members: list[Member]) -> tuple[int, ...]:
-    """Return the replicas that have left data behind and, unless this one has a copy too, those whose copies await a node."""
+    """Return the numbers of the replicas that are not `members`, but whose volumes have data or are about to be restored.
+
+    A volume that awaits its restore does not count if the volume of the task `own` is restored from a backup too.
+    """
     has_copy = any(fleet.volumes[volume_id].source for volume_id in own.volumes if volume_id in fleet.volumes)
     replicas = set()
     for volume in fleet.volumes_of(own.workload):
@@ -99,7 +114,7 @@ def dormant_of(fleet: FleetTables, own: Task, members: list[Member]) -> tuple[in
 
 
 async def instance_of(host: Host, task: Task) -> Instance:
-    """Return what an instance should know at present. Raises LaunchError."""
+    """Return the present content of an instance's file. Raises LaunchError."""
     credentials = await DatabaseStep(host).credentials(task.workload)
     fleet = host.agent.machine
     if task.id not in fleet.tasks or not any(volume in fleet.volumes for volume in task.volumes):
@@ -108,6 +123,7 @@ async def instance_of(host: Host, task: Task) -> Instance:
     assert spec.redis is not None
     members = members_of(fleet, spec.name, task)
     revisions = sorted(fleet.revisions_of(spec.name), key=lambda revision: revision.number)
+    # A revision is a version of the specification. These are the oldest known one, and each that has changed the replica count.
     resizings = [revisions[0], *(later for earlier, later in pairwise(revisions) if earlier.spec.count != later.spec.count)]
     own = next(member for member in members if member.volume in task.volumes)
     return Instance(
@@ -119,6 +135,7 @@ async def instance_of(host: Host, task: Task) -> Instance:
         memory_mib=spec.resources.memory_mib,
         settings=spec.redis.settings,
         admin_password=credentials.password(names.ADMIN),
+        # Each rotation of the credentials is a numbered round. While a rotation is under way, two rounds are accepted.
         logins=dict(_login(credentials, round_number) for round_number in fleet.rotation_of(spec.name).accepted),
         is_secured=bool(host.keys()),
         revision_ms=max(revision.wall_ms for revision in revisions),
@@ -157,6 +174,7 @@ async def switch_over(host: Host, task: Task, timeout_s: float) -> None:
 
 
 def _server() -> str:
+    """Return the path of this machine's Redis server. Raises LaunchError if it has none."""
     try:
         return find_server()
     except RedisError as error:
@@ -164,20 +182,26 @@ def _server() -> str:
 
 
 def _login(credentials: Credentials, round_number: int) -> tuple[str, str]:
+    """Return the application's user and password for one round of the rotation of credentials."""
     user = f"app-{round_number}"
     return user, credentials.password(user)
 
 
 async def _with_url(host: Host, name: str, prefix: str, launch: Launch, *, is_only: bool) -> Launch:
-    """Add the variables and the CA with which a client connects to the Redis `name`. `is_only` if it uses no other."""
+    """Return the launch with the variables and the CA file with which a client connects to the Redis `name`.
+
+    The variables' names begin with `prefix`. `is_only` says that the client uses no other Redis.
+    """
     credentials = await DatabaseStep(host).credentials(name)
     user, password = _login(credentials, host.agent.machine.rotation_of(name).given)
     authority = Layout(Path(host.agent.section.directory)).secrets(launch.task) / f".{name}.ca.pem"
     address = launch.environment[f"{prefix}_ADDRESS"]
     location = f"{user}:{password}@{address}/0"
     url = f"redis://{location}"
+    # The client connects through a relay on its own node. If that address is one at which the relay adds TLS, the URL stays
+    # plain.
     relay_adds_tls = host.passthrough_of(address) != address
-    if host.keys() and not relay_adds_tls:  # redis-py and Celery read these options
+    if host.keys() and not relay_adds_tls:  # redis-py and Celery read the options in this URL.
         url = f"rediss://{location}?ssl_cert_reqs=required&ssl_ca_certs={quote(str(authority))}"
     if host.keys():
         launch = node_ca.trusting(launch, credentials.authority())

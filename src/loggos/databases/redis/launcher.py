@@ -1,8 +1,12 @@
-"""The main process of a Redis's task. It runs Redis and Sentinel as its children, and answers checks and the other launchers.
+"""The *launcher*: the main process of one replica, or *instance*, of a Redis.
 
-The work is done in rounds (pace.py). In each, one *step* compares the replicas' reports with the state of the local Redis, and
-reconfigures that (replica.py). Background tasks fetch those reports, test and publish the instance's health, and watch for a
-lack of CPU.
+It runs Redis and Sentinel as its children. On its own port, it answers health checks, the other launchers' requests for its
+*report* (the instance's state), and requests for a *switchover*, in which the primary hands over to a standby.
+
+The work is done in periodic *rounds*, which `Pace` times. They are slower while nothing changes, and `disturb` speeds them up. In
+each round, one *step* compares the replicas' reports with the state of the local Redis, and reconfigures that Redis. The step
+also records the *position*, which says how recent the volume's data is. Background tasks fetch the reports, test and publish the
+instance's health, and watch for a lack of CPU.
 """
 
 from __future__ import annotations
@@ -36,9 +40,11 @@ from loggos.host.process_role import show_role
 logger = logging.getLogger("loggos.redis")
 
 REPLICAS_MAX: Final = 3
-HUNG_S: Final = 60.0  # without an answer from Redis, on its clock, after which the liveness check fails
-QUIET_S: Final = 10.0  # for which steps may fail before that is logged
-SYNC_S: Final = CALM_STEP_S - LATE_S  # at least between two syncs of the position, so that each calm second has one
+# The liveness check fails once Redis has not answered for this long, not counting time for which it was starved of CPU.
+HUNG_S: Final = 60.0
+QUIET_S: Final = 10.0  # Steps may fail for this long before a warning is logged.
+# The least time between two fsyncs of the position. It is slightly less than a slow round, so that each such round has one.
+SYNC_S: Final = CALM_STEP_S - LATE_S
 
 
 class Launcher:
@@ -49,11 +55,15 @@ class Launcher:
         self._replica = Replica(self._pace)
         self._is_stopping = False
         self._quiet_until_s = monotonic() + QUIET_S
+        # While a switchover is requested, the future of its answer: empty on success, or else the reason for its failure.
         self._switchover: asyncio.Future[bytes] | None = None
         self._has_stepped = asyncio.Event()
 
     async def run(self, publish: Publish) -> None:
-        """Return after SIGTERM. Raises RedisError if Redis ends."""
+        """Run the instance until SIGTERM, at which a primary first hands over. Raises RedisError if Redis ends.
+
+        `publish` writes the instance's report to the cluster, for the status commands.
+        """
         replica = self._replica
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._stop)
@@ -150,7 +160,10 @@ class Launcher:
         return passes.get(check, False)
 
     def answer(self, words: list[str]) -> bytes | asyncio.Future[bytes] | None:
-        """Return the answer to another launcher or to an agent, or None if the request is unknown."""
+        """Return the answer to a request from another launcher or from a node's agent.
+
+        The answer is the report as JSON, or a future for a switchover. It is None for an unknown request or a wrong password.
+        """
         replica = self._replica
         if words == [WAKE]:
             self._pace.wake()
@@ -169,7 +182,7 @@ async def _run(make_publisher: Callable[[Instance], Publish]) -> None:
 
 
 def main(make_publisher: Callable[[Instance], Publish] = znode_writer) -> str | None:
-    """Run the instance, and return why it has failed."""
+    """Run the instance. Return None after a normal stop, or else the error message for `sys.exit`."""
     os.umask(0o077)
     logging.basicConfig(format="%(asctime)s %(levelname)s: %(message)s")
     logger.setLevel(logging.INFO)

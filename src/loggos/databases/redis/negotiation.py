@@ -1,4 +1,9 @@
-"""How a connection to Redis begins, for the relay. TLS has no preamble there, and the replies do not depend on it."""
+"""Tells the *relay* how a connection to Redis begins.
+
+The relay is a node's local TCP proxy, through which clients reach a database, and which adds TLS for a client that uses none.
+Each kind of database has a module with these four functions. Two of them do nothing here, because Redis has no request that
+precedes TLS, and its replies are the same with and without TLS.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 _GREETING_BYTES_MAX: Final = 4_096
-_TLS_HANDSHAKE: Final = b"\x16"  # the type of a first record (RFC 8446, section 5.1), with which no command begins
+_TLS_HANDSHAKE: Final = b"\x16"  # The first byte of a TLS handshake (RFC 8446, section 5.1). No Redis command begins with it.
 
 
 async def read_greeting(client: socket.socket) -> bytes:
@@ -25,9 +30,9 @@ def starts_tls(greeting: bytes) -> bool:
 
 
 async def request_tls(server: socket.socket) -> None:
-    """Do nothing, because a secured Redis expects the handshake at once."""
+    """Prepare the server for a TLS handshake. That takes nothing, because a secured Redis expects the handshake at once."""
 
 
 def reply_filter() -> Callable[[bytes], bytes]:
-    """Return a function that changes nothing."""
+    """Return the function that adapts the server's replies for a client without TLS. For Redis, it changes nothing."""
     return bytes

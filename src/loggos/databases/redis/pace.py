@@ -1,7 +1,12 @@
-"""Times the rounds in which all loops of a launcher do their work, so that they share one wake-up.
+"""Times the *rounds* in which all loops of a launcher do their work, so that they share one wake-up.
 
-Rounds are STEP_S apart. Only a round that has ended in time, in a *settled* launcher, postpones the next one. So a step that
-hangs or fails makes the other loops run more often, never less. No lease depends on the pace: each ends by the clock.
+A *launcher* is the process that supervises one replica of a Redis. In each round, its main loop does one *step*, in which it
+checks and reconfigures Redis, and then calls `end_round`. Any sign of a change or a fault *disturbs* the launcher. After
+UNSETTLED_S without a disturbance, the launcher is *settled*.
+
+Rounds are STEP_S apart. Only a round that has ended in time, in a settled launcher, postpones the next round. So a step that
+hangs or fails makes the other loops run more often, never less. A primary's *lease*, its permission to take writes for 3 s, ends
+by the clock, whatever the pace is.
 """
 
 from __future__ import annotations
@@ -11,14 +16,16 @@ from math import inf
 from typing import Final
 
 STEP_S: Final = 0.2
-CALM_STEP_S: Final = 1.0  # as often as Redis syncs its AOF, which the recorded position must keep up with
-LEASE_STEP_S: Final = 0.5  # of a primary that renews its lease, which then outlasts a stall of 2.5 s
-LATE_S: Final = 0.1  # a round that takes longer may be the first sign of a fault or of starvation
-UNSETTLED_S: Final = 2.0  # after a disturbance; long enough for the next stage of a fail-over, and to measure starvation
+# The period of a settled launcher. Redis syncs its append-only file as often, and the recorded offset must keep up with that.
+CALM_STEP_S: Final = 1.0
+# The period of a settled primary that has to renew its lease. The lease then outlasts a stall of 2.5 s.
+LEASE_STEP_S: Final = 0.5
+LATE_S: Final = 0.1  # A round that takes longer may be the first sign of a fault or of a lack of CPU.
+UNSETTLED_S: Final = 2.0  # long enough for the next stage of a fail-over to begin, and to measure a lack of CPU
 
 
 class Pace:
-    """Create it in the running event loop. The first round begins after STEP_S."""
+    """The timer of the rounds. Create it in the running event loop. The first round begins after STEP_S."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -38,7 +45,7 @@ class Pace:
         await self._has_begun.wait()
 
     def end_round(self, period_s: float) -> None:
-        """Begin the next round `period_s` after the start of this one, if the launcher is settled."""
+        """Record that the step has ended. If the launcher is settled, the next round begins `period_s` after this one began."""
         self._has_ended = True
         if self._loop.time() - self._began_s >= LATE_S:
             self.disturb()
@@ -55,10 +62,12 @@ class Pace:
         self.wake()
 
     def _schedule(self, period_s: float) -> None:
+        """Set the timer to `period_s` after the start of the present round."""
         self._timer.cancel()
         self._timer = self._loop.call_later(max(self._began_s + period_s - self._loop.time(), 0), self._begin_round)
 
     def _begin_round(self) -> None:
+        """Schedule the following round, and wake all loops. A previous round that has not ended counts as a disturbance."""
         self._began_s = self._loop.time()
         if self._has_ended:
             self.wake()

@@ -1,4 +1,10 @@
-"""Asks the other replicas' launchers for their reports, once in each round."""
+"""Polls the other replicas of a Redis for their state.
+
+Each replica, or *member*, has a *launcher* process, which supervises it and answers with a *report* of its state. A launcher
+works in periodic *rounds*, which `Pace` times, and asks each other member once in each round. A *settled* launcher has seen no
+recent change, and has longer rounds. A report is valid for LEASE_S from the time of its request, because the primary's permission
+to take writes rests on those reports.
+"""
 
 from __future__ import annotations
 
@@ -28,13 +34,14 @@ class Peers:
 
     @property
     def answers(self) -> list[tuple[float, InstanceState]]:
-        """The members' reports, each after the time at which it was requested."""
+        """Pairs of the monotonic time of a request and its report, without reports from volumes that are not members any more."""
         volumes = {member.volume for member in self._members()}
         return [(asked_s, report) for asked_s, report in self._answers.values() if report.volume in volumes]
 
     async def await_answers(self) -> None:
         """Return once the requests of the round that has just begun are answered, or after LATE_S."""
-        await asyncio.sleep(0)  # so that each `listen` has begun the round too
+        # Yield once, so that each `listen` task has begun its request of this round.
+        await asyncio.sleep(0)
         if self._awaited:
             self._have_answered.clear()
             with suppress(TimeoutError):
@@ -42,7 +49,7 @@ class Peers:
                     await self._have_answered.wait()
 
     async def listen(self, replica: int) -> None:
-        """Keep a replica's report current, until cancelled."""
+        """Ask a replica for its report in each round, until cancelled. The report is dropped if the replica cannot be reached."""
         connection = None
         while True:
             await self._pace.next_round()
@@ -59,13 +66,17 @@ class Peers:
                 self._answers.pop(replica, None)
 
     async def _ask(self, replica: int, launcher: Connection) -> None:
-        """Get a report, which counts only within LEASE_S. A settled launcher is woken if this one is not settled."""
+        """Fetch and store a replica's report, unless it takes LEASE_S or longer to arrive.
+
+        If the other launcher was settled and this one is not, the request also wakes the other launcher.
+        """
         may_sleep = False
         if replica in self._answers:
             _, previous = self._answers[replica]
             may_sleep = previous.is_settled
         launcher.timeout_s = self.timeout_s
         asked_s = monotonic()
+        # The timeout can exceed LEASE_S, so drop the previous report if this request is still unanswered by then.
         expiry = asyncio.get_running_loop().call_later(LEASE_S, self._answers.pop, replica, None)
         self._awaited.add(replica)
         try:

@@ -1,4 +1,8 @@
-"""Finds the machine's Redis or Valkey, and runs it as a server or as a Sentinel."""
+"""Finds the machine's Redis or Valkey, and runs it as a server or as a Sentinel.
+
+The *launcher*, which is the process that supervises one replica of a Redis, runs both programs as its children. Loggos does not
+ship Redis, so it uses the one that is installed on the machine.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +21,7 @@ _FOLDERS: Final = "/usr/local/bin:/usr/bin:/opt/homebrew/bin"
 _VERSION_MIN: Final = (6, 2)
 _ON_UBUNTU: Final = "On Ubuntu 22.04, whose Redis is too old, first add the APT repository from redis.io"
 _TRIAL_SOCKET: Final = "trial.sock"
+# The options of the trial start in `cannot_load`: no TCP port, and enough databases for files that use more than the default 16.
 _TRIAL_OPTIONS: Final = ("--port", "0", "--unixsocket", _TRIAL_SOCKET, "--appendonly", "yes", "--databases", "4096")
 
 
@@ -45,9 +50,11 @@ def check_version(server: str) -> int:
 
 
 def cannot_load(server: str, folder: Path) -> bool:
-    """Return whether a server fails on a folder's files even without its settings and ports. This blocks while it loads them.
+    """Return whether the data files in `folder` are damaged, by starting a trial server on them. This blocks while it loads.
 
-    The check-aof programs reject some sound files, and accept some that the server rejects.
+    The trial has none of the user's settings or ports, so those cannot be the cause of a failure. A server that fails before it
+    begins to load proves nothing. The check-aof programs are not used, because they reject some sound files, and accept some that
+    the server rejects.
     """
     has_begun = False
     try:
@@ -56,7 +63,7 @@ def cannot_load(server: str, folder: Path) -> bool:
                 if b"Server initialized" in line:
                     has_begun = True
                 if b"ready to accept connections" in line.lower():
-                    trial.kill()  # It has loaded the files, so any other end is a failure.
+                    trial.kill()  # The server has loaded the files. Any end other than this SIGKILL is a failure.
     finally:
         (folder / _TRIAL_SOCKET).unlink(missing_ok=True)
     return has_begun and trial.returncode != -signal.SIGKILL
@@ -72,13 +79,13 @@ class Program:
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, lines: Iterable[str]) -> None:
-        """Start it, in place of any earlier process."""
+        """Write `lines` to the configuration file and start the program, after killing any earlier process."""
         self.kill()
         self._file.write_text("\n".join(lines) + "\n")
         self.process = subprocess.Popen(self._command)
 
     def kill(self) -> None:
-        """End it at once."""
+        """Kill the process, if there is one, and close the connection to it."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
@@ -86,7 +93,7 @@ class Program:
         self.connection.close()
 
     async def stop(self, timeout_s: float) -> None:
-        """Let it sync its files and exit, and kill it if it does not."""
+        """Send SIGTERM, so that the program syncs its files and exits. Kill it if it has not ended after `timeout_s`."""
         try:
             if self.process is not None:
                 self.process.terminate()

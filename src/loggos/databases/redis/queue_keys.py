@@ -1,4 +1,7 @@
-"""The keys in which job libraries keep the jobs that wait for a worker. Nothing here does I/O.
+"""Recognises the Redis keys in which job libraries keep the jobs that wait for a worker. Nothing here does I/O.
+
+Loggos scans a Redis for such keys, to report the length of each queue without any configuration. `queues_of` maps a key that the
+scan has found to the queues that it stands for. kombu is Celery's messaging library.
 
 | library  | jobs that wait                                      | lists its queues in     | is not counted                |
 |----------|-----------------------------------------------------|-------------------------|-------------------------------|
@@ -20,24 +23,29 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 NAME_LENGTH_MAX: Final = 100  # longer names are made up by programs, and would not fit a table
-CELERY: Final = "celery"  # its default queue, which counts even without a binding
-_BINDINGS: Final = "_kombu.binding."
-_SEPARATOR: Final = "\x06\x16"  # kombu's default; Celery's manual suggests ":" for priorities
+CELERY: Final = "celery"  # Celery's default queue, which counts even if no binding lists it
+_BINDINGS: Final = "_kombu.binding."  # begins the name of a set that lists the queues of one of Celery's exchanges
+# kombu's default separator, within a binding and before a priority. Celery's manual suggests ":" instead.
+_SEPARATOR: Final = "\x06\x16"
 _PRIORITIES: Final = range(1, 10)  # priority 0 has no suffix
 
 # These are read first, so that the usual queues are found at once among millions of keys.
 USUAL_KEYS: Final = (CELERY, _BINDINGS + CELERY, "rq:queues", "queues", "dramatiq:default", "huey.redis.huey", "arq:queue")
-# Lua patterns for the keys that `queues_of` may recognise. The first is that of the only sets whose members a scan reads.
+# Lua patterns for the keys that `queues_of` may recognise, with which a scan filters keys inside Redis. The pattern of Celery's
+# bindings must come first, because the scan reads the members only of sets that match the first pattern.
 PATTERNS: Final = (r"_kombu%.binding%.", "^rq:queue:", "^dramatiq:", r"^huey%.redis%.", "^bull:", "^arq:")
 
+# The queues that Celery uses for itself: for events, for remote control (pidbox), and for replies (named by a UUID).
 _CELERY_INTERNAL: Final = re.compile(r"celeryev\b.*|.*\.pidbox|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-_SINGLE_KEYS: Final = (  # the pattern of a queue's only key, and the types that it can have
+# For RQ, Dramatiq and Huey: the pattern of a queue's only key, whose group is the queue's name, and the key's possible Redis
+# types. RQ's intermediate lists and Dramatiq's delayed jobs (.DQ) are excluded, because those jobs are not waiting for a worker.
+_SINGLE_KEYS: Final = (
     (re.compile(r"rq:queue:(.+)(?<!:intermediate)"), ("list",)),
     (re.compile(r"dramatiq:(.+)(?<!\.DQ)"), ("list",)),
     (re.compile(r"huey\.redis\.(.+)"), ("list", "zset")),
 )
 _BULL: Final = re.compile(r"bull:(.+):(wait|prioritized)")
-_ARQ: Final = re.compile(r"arq:(?!abort$)(.+)")
+_ARQ: Final = re.compile(r"arq:(?!abort$)(.+)")  # arq:abort lists the jobs to abort, and is not a queue.
 
 
 class Queue(NamedTuple):
@@ -56,6 +64,7 @@ def queues_of(key: str, kind: str, members: Iterable[str] = ()) -> list[Queue]:
 
 
 def _is_usable(name: str) -> bool:
+    """Return whether a queue's name can be shown to users: it is short, printable, and was valid UTF-8."""
     is_utf8 = "\N{REPLACEMENT CHARACTER}" not in name
     return 0 < len(name) <= NAME_LENGTH_MAX and name.isprintable() and is_utf8
 
@@ -93,6 +102,7 @@ def _listed_in(key: str, members: Iterable[str]) -> Iterator[Queue]:
 def _bound_queue(prefix: str, binding: str) -> Iterator[Queue]:
     """Yield the queue of one of Celery's bindings, which is a routing key, a pattern and a queue, with separators between."""
     separator = _SEPARATOR if _SEPARATOR in binding else ":"
+    # The pattern is usually empty, which leaves two separators in a row. Look for those first, since names may contain ":".
     _, has_no_pattern, name = binding.partition(2 * separator)
     if not has_no_pattern:
         name = binding.split(separator, 2)[-1]
@@ -101,5 +111,6 @@ def _bound_queue(prefix: str, binding: str) -> Iterator[Queue]:
 
 
 def _celery_queue(prefix: str, name: str, separator: str) -> Queue:
+    """Return a queue of Celery, which has one list for each priority."""
     key = prefix + name
     return Queue(name, (key, *(f"{key}{separator}{priority}" for priority in _PRIORITIES)))

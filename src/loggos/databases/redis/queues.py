@@ -1,10 +1,14 @@
-"""Finds the job queues of a Redis's primary, and measures them. queue_keys.py says which keys those are.
+"""Finds the job queues (of Celery, RQ, Sidekiq and others) in a Redis's primary, and measures their lengths and stalls.
 
-Each round has a bounded cost, however many keys there are: it continues a scan by at most SCAN_PAGES pages, and reads the length
-of each queue. A further scan begins only after a command that could have created a queue. Redis deletes an empty list, so a queue
-that was found stays known, with a length of 0.
+The process that supervises a replica runs `keep_measuring`, and publishes the result. The results also go into the *history*,
+which is the cluster's store of time series.
 
-A queue has *moved* if it became shorter, or if the jobs at both of its ends have changed. Arrivals alone change only one end.
+Each *round* of measuring has a bounded cost, however many keys there are: it continues a scan by at most SCAN_PAGES pages, and
+reads the length of each queue. A further scan begins only after a command that could have created a queue. Redis deletes an empty
+list, so a queue that was found stays known, with a length of 0.
+
+A queue has *moved* if it became shorter, or if the jobs at both of its ends have changed. Arrivals alone change only one end. A
+queue that has jobs and does not move is *stalled*.
 """
 
 from __future__ import annotations
@@ -26,19 +30,22 @@ from loggos.fleet.managed.views import QueueView, queue_name
 if TYPE_CHECKING:
     from loggos.databases.redis.replica import Replica
 
-ROUND_S: Final = 5.0  # half of the history's default step
-QUEUES_MAX: Final = 30  # of one Redis; each is two series of the history
-KEPT_EMPTY_S: Final = 300.0  # before an emptied queue gives way to another, so that short-lived names cannot flood the history
-PATIENCE_S_MAX: Final = 600.0  # the longest pause that the pace of a queue's workers excuses
-PAGE_KEYS: Final = 1_000  # which Redis scans without serving its clients
+ROUND_S: Final = 5.0  # between two rounds; half of the history's default interval between samples
+QUEUES_MAX: Final = 30  # the most queues that are tracked in one Redis; each adds two series to the history
+# A queue must be empty this long before another may take its place, so that short-lived names cannot flood the history.
+KEPT_EMPTY_S: Final = 300.0
+PATIENCE_S_MAX: Final = 600.0  # A queue that has not moved for this long is stalled, however slow its workers usually are.
+PAGE_KEYS: Final = 1_000  # the keys in one page of a scan; Redis serves no client while it scans a page
 SCAN_PAGES: Final = 10  # in one round
-FOUND_MAX: Final = 200  # of the queues that one round finds, and so has to measure
-SAME_NAME_MAX: Final = 7  # queues that count as one; one for each library is the most that makes sense
+FOUND_MAX: Final = 200  # limits the queues that one round finds, because it has to measure each of them
+# The most queues of the same name that are added up. There are 7 known libraries, so more would make no sense.
+SAME_NAME_MAX: Final = 7
+# The commands that can create a queue's key.
 _CREATING: Final = ("lpush", "rpush", "lmove", "blmove", "rpoplpush", "brpoplpush", "zadd", "sadd", "rename", "restore")
 
-# Both scripts begin with the number of the database. They return a digest in the place of a job, which may be large or secret.
-# Each set that lists queues gets an equal share of FOUND_MAX, since Celery leaves the bindings of dead workers in some.
-# The further arguments of _FIND are the cursor, PAGE_KEYS, FOUND_MAX and the PATTERNS. Without KEYS, it scans one page.
+# A Lua script that examines KEYS, or scans one page if there are none. ARGV is the database's number, the cursor, PAGE_KEYS,
+# FOUND_MAX and the PATTERNS of keys. It returns the next cursor, and rows of a key, its type, and a sample of its members if it
+# is a set that lists queues. Each such set gets an equal share of FOUND_MAX, since Celery leaves dead workers' entries in some.
 _FIND: Final = """
 redis.call('select', ARGV[1])
 local cursor, keys, found = '0', KEYS, {}
@@ -65,7 +72,9 @@ for _, key in ipairs(registries) do
 end
 return {cursor, found}
 """
-# The further arguments are the highest score that is due, and the queue's `pause_key`. It returns a row for each Part.
+# A Lua script that measures the KEYS of one queue. ARGV is the database's number, the highest score that is due, and the queue's
+# `pause_key`. For each key with jobs, it returns the key and the fields of a `Part`. A paused queue has no rows. Jobs are
+# returned only as digests, because they may be large or secret.
 _MEASURE: Final = """
 redis.call('select', ARGV[1])
 local parts = {}
@@ -93,7 +102,10 @@ class Part(NamedTuple):
     last: str
 
     def has_moved_since(self, earlier: Part) -> bool:
-        """Return whether a job may have been taken. If the jobs look alike, any change of the length may hide that."""
+        """Return whether a worker may have taken a job since the `earlier` measurement.
+
+        If the jobs at both ends are identical, the ends show no movement, so any change of the length counts as one.
+        """
         is_alike = self.jobs > 1 and self.first == self.last
         has_other_ends = self.first != earlier.first and self.last != earlier.last
         return self.jobs < earlier.jobs or has_other_ends or (is_alike and self.jobs != earlier.jobs)
@@ -106,8 +118,8 @@ class Tracked:
     database: int
     queues: set[Queue] = field(default_factory=set)
     parts: Mapping[str, Part] = field(default_factory=dict)  # by key, without the empty ones
-    moved_s: float = 0.0  # when it last moved, or was empty
-    pause_s: float = 0.0  # between its last two moves
+    moved_s: float = 0.0  # the monotonic time at which the queue last moved, or was empty
+    pause_s: float = 0.0  # the time between the queue's last two moves
     filled_s: float = -inf  # when it last had jobs
 
     def observe(self, parts: Mapping[str, Part], now_s: float) -> None:
@@ -122,14 +134,20 @@ class Tracked:
         self.parts = parts
 
     def view(self, name: str, now_s: float) -> QueueView:
-        """Return the last measurement. Workers with long jobs take them rarely, so up to twice the last pause is no stall."""
+        """Return the queue's name, its length, and the seconds for which it has been stalled, or 0.
+
+        Workers with long jobs take them rarely, so a queue is stalled only after twice the time between its last two moves.
+        """
         still_s = now_s - self.moved_s
         is_stalled = bool(self.parts) and still_s > min(2 * self.pause_s, PATIENCE_S_MAX)
         return QueueView(name, sum(part.jobs for part in self.parts.values()), round(still_s) if is_stalled else 0)
 
 
 def admit(tracked: dict[str, Tracked], name: str, found: Tracked, now_s: float) -> None:
-    """Add a queue if there is space. One with jobs can take the place of one that has been empty for KEPT_EMPTY_S."""
+    """Add the queue `found` to `tracked` if there is space.
+
+    At the limit, a queue with jobs replaces the queue that has been empty longest, if that was for at least KEPT_EMPTY_S.
+    """
     if len(tracked) >= QUEUES_MAX:
         emptiest = min(tracked, key=lambda other: tracked[other].filled_s)
         if not found.parts or now_s - tracked[emptiest].filled_s < KEPT_EMPTY_S:
@@ -145,7 +163,7 @@ class QueueWatch:
         self.views: tuple[QueueView, ...] | None = None
         self._tracked: dict[str, Tracked] = {}
         self._unscanned: list[int] = []  # the databases that the present scan has yet to finish
-        self._cursor = "0"  # in the last of them
+        self._cursor = "0"  # the cursor of SCAN in the last of those databases, which is the one being scanned
         self._scanned_after: list[str] | None = None  # the counts of the _CREATING commands when the last scan began
 
     def pause(self) -> None:
@@ -172,6 +190,7 @@ class QueueWatch:
     async def _find(self, redis: Connection) -> list[tuple[int, Queue]]:
         """Return the queues that the usual keys and the next pages of the scan lead to, each with its database."""
         statistics = await redis.fields("INFO", "commandstats")
+        # Each item is "calls=N". If no count has changed since the last scan began, no queue can have been created.
         created = [statistics.get(f"cmdstat_{command}", "").partition(",")[0] for command in _CREATING]
         if created == self._scanned_after and not self._unscanned:
             return []
@@ -195,7 +214,10 @@ class QueueWatch:
 
 
 async def _search(redis: Connection, database: int, keys: Sequence[str] = (), cursor: str = "0") -> tuple[str, Iterable[Queue]]:
-    """Return the next cursor, and the queues that `keys` lead to, or without those the page of keys at `cursor`."""
+    """Return the scan's next cursor, and the queues that were found.
+
+    This examines `keys` if there are any, and otherwise the page of the database's keys at `cursor`.
+    """
     cursor, rows = await redis.call("EVAL", _FIND, len(keys), *keys, database, cursor, PAGE_KEYS, FOUND_MAX, *PATTERNS)
     queues = [queue for key, kind, members in rows for queue in queues_of(key, kind, members)]
     return cursor, queues[:FOUND_MAX]
@@ -220,6 +242,6 @@ async def keep_measuring(replica: Replica, watch: QueueWatch) -> None:
                     await watch.measure(redis, monotonic(), time_ns() // 1_000_000)
                 else:
                     watch.pause()
-            except FAILURES:  # the test write reports a Redis that does not answer
+            except FAILURES:  # A separate health check reports a Redis that does not answer.
                 watch.pause()
             await asyncio.sleep(ROUND_S)

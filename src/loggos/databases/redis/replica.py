@@ -1,6 +1,8 @@
-"""Keeps one instance's Redis and Sentinel in line with the highest term. election.py has the theory.
+"""Decides whether the local Redis is the primary or follows one, and configures Redis and Sentinel accordingly.
 
-A *term* is an epoch with the address of its primary, and a *position* says how recent a volume's data is. Each `step`:
+Each replica (also *instance* or *member*) of a Redis has a *launcher* process, which owns one `Replica`. The launchers poll each
+other for *reports* of their state. A *term* is an epoch with the address of its primary, and the highest term wins. A *position*
+says how recent a volume's data is. A *standby* is a replica that is in sync and may be promoted. Each periodic `step`:
 
 1. learns the highest term, from the local Sentinel and from the other launchers' reports;
 2. starts Redis if there is a primary to follow, or else makes the running Redis lead or follow, as that term says;
@@ -10,6 +12,9 @@ A *term* is an epoch with the address of its primary, and a *position* says how 
 A primary takes writes only while it has a *lease*, which another member's report of the same term renews. Otherwise it is
 *fenced*: it demands more standbys than can exist, so it rejects every write. A *witness* is a member whose position can be
 trusted, because no write since then was acknowledged without a majority.
+
+Steps are slower while the launcher is *settled*, which means that nothing has recently called `pace.disturb`. Clients connect to
+a *stable address*, at which their node's *relay* forwards them to the instance that `is_serving`.
 """
 
 from __future__ import annotations
@@ -49,22 +54,23 @@ from loggos.lib.task_clock import TaskClock
 
 logger = logging.getLogger("loggos.redis")
 
-CATCH_UP_S: Final = 20.0  # for which a primary that hands over waits for a standby
+CATCH_UP_S: Final = 20.0  # how long a primary that hands over waits for a standby to catch up
 STOP_S: Final = 20.0  # for Redis to sync its files and exit
 _GUARD: Final = "min-replicas-to-write"  # the setting with which a primary is fenced
-_SEVERAL_SECTIONS_VERSION: Final = 7  # of Redis, from which INFO accepts several sections
-_INFO_SECTIONS: Final = ("replication", "persistence", "memory", "clients")  # Redis 6.2 accepts only one, or none for all
-_RELAY_S: Final = 0.3  # after which a relay checks the primary again before it passes a connection on
+_SEVERAL_SECTIONS_VERSION: Final = 7  # the first major version of Redis whose INFO accepts several sections
+# Earlier versions are asked for all of INFO instead.
+_INFO_SECTIONS: Final = ("replication", "persistence", "memory", "clients")
+_RELAY_S: Final = 0.3  # After this long, a relay checks again which instance is the primary before it forwards a connection.
 
 
 def _loaded() -> Instance:
-    """Return the instance with its own ports, which the agent learns only after the start."""
+    """Read the instance's description, and fill in its own port, which the node's agent learns only after the start."""
     instance = Instance.load()
     return replace(instance, own=replace(instance.own, port=own_port()))
 
 
 class Replica:
-    """One task calls `step` and `hand_over`, and others run `follow_sentinel` and `peers.listen`."""
+    """One instance's state. One asyncio task calls `step` and `hand_over`; others run `follow_sentinel` and `peers.listen`."""
 
     def __init__(self, pace: Pace) -> None:
         self.pace = pace
@@ -75,7 +81,9 @@ class Replica:
         self.host = local_host(os.environ["LOGGOS_HOST"])
         self.volume = Volume(volume_path())
         clock = TaskClock(monotonic)
-        self.clock = clock  # of its Redis; starvation.py keeps it, and `down_after_s`
+        # This clock omits the time for which Redis was starved of CPU. A background task updates it, and raises `down_after_s`,
+        # which is how long Sentinel waits for a silent primary, during such starvation.
+        self.clock = clock
         self.down_after_s: int = DOWN_AFTER_S
         admin = Connection(self.host, own_port(), self.tls, names.ADMIN, instance.admin_password, clock=clock)
         self.server = Program(admin, instance.program, "redis.conf")
@@ -83,22 +91,23 @@ class Replica:
         sentinel = Connection(self.host, sentinel_port, self.tls, instance.admin_password, timeout_s=1, clock=clock)
         self.sentinel = Program(sentinel, instance.program, "sentinel.conf", "--sentinel")
         self.report = InstanceState(instance.own.replica, instance.own.volume, instance.task)
-        self.info: dict[str, str] = {}
+        self.info: dict[str, str] = {}  # the fields of Redis's latest INFO
         self.answered_s = clock.monotonic()
         self.peers = Peers(lambda: self.instance.others, self.tls, pace)
         self._headed_s = monotonic()  # when there was last a sign of a primary
         self._serves_until_s = -inf  # when the lease ends
         self._confirmed_s = -inf  # when another member last confirmed this primary's term
-        self._may_lead_until_s = -inf  # until when its data is known to be recent enough for a primary
-        self._is_synced = False  # it follows the primary, and its volume has that one's data
+        # Until this time, the instance's data is known to be recent enough for it to become the primary.
+        self._may_lead_until_s = -inf
+        self._is_synced = False  # whether the instance follows the primary, and its volume has the primary's data
         self._is_deposed = False  # a later term names another primary, but its Redis is still a master
         self._applied: dict[str, object] = {}  # settings of the running server
-        self._watched: object = None  # the members with which Sentinel was started
+        self._watched: object = None  # the members with which Sentinel was started; None forces a restart of Sentinel
         self._update_report()
 
     @property
     def is_serving(self) -> bool:
-        """Whether the stable address may lead here."""
+        """Whether this instance is the primary with a valid lease, so that clients may be sent here."""
         return monotonic() < self._serves_until_s
 
     @property
@@ -127,7 +136,7 @@ class Replica:
         return Connection(self.host, own_port(names.SENTINEL_PORT), self.tls, self.instance.admin_password, clock=self.clock)
 
     async def follow_sentinel(self) -> None:
-        """Disturb the pace at each of Sentinel's events, and while they could be missed. This runs until it is cancelled."""
+        """Speed up the steps at each of Sentinel's events, and while there is no subscription to them, until cancelled."""
         while True:
             await self.pace.next_round()
             if self.instance.others:
@@ -165,6 +174,7 @@ class Replica:
         record = self.volume.record
         self.volume.write()
         self.report.position = record.position
+        # A position that was witnessed before the number of replicas last changed does not count, since majorities differed then.
         self.report.is_witness = record.witnessed_ms >= self.instance.resized_ms
         self.report.is_damaged = self.volume.is_damaged
         self.report.is_running = self.server.process is not None
@@ -180,7 +190,8 @@ class Replica:
             epoch = master["config-epoch"]
             if (int(epoch), master["ip"], int(master["port"])) == self.volume.record.term:
                 return self.volume.record.term
-            # During a fail-over, the epoch changes before that address does.
+            # During a fail-over, SENTINEL MASTER shows the next epoch with the former address. So ask for the address separately,
+            # and accept it only if the epoch has not changed meanwhile.
             host, port = await sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", GROUP)
             if (await sentinel.fields("SENTINEL", "MASTER", GROUP))["config-epoch"] == epoch:
                 return Term(int(epoch), host, int(port))
@@ -188,7 +199,8 @@ class Replica:
 
     async def _learn_term(self) -> None:
         """Enter the highest term that Sentinel or another member knows. A Sentinel that has another term is restarted later."""
-        may_have_news = self.sentinel.process is not None and not self.pace.is_settled  # see `follow_sentinel`
+        # Every event of Sentinel unsettles the launcher, so a settled launcher need not ask Sentinel.
+        may_have_news = self.sentinel.process is not None and not self.pace.is_settled
         sentinel_term = await self._sentinel_term() if may_have_news else None
         terms = [other.term for other in self._others]
         members = (self.instance.own, *self.instance.others)
@@ -205,7 +217,8 @@ class Replica:
         self.pace.disturb()
         if self.report.leads and term.address != self.instance.own.address:
             self._is_deposed = True
-            self._watched = None  # a Sentinel that has stalled with its primary would take no part in a fail-over for 30 s (TILT)
+            # Restart Sentinel: if it has stalled together with its primary, its TILT mode keeps it out of fail-overs for 30 s.
+            self._watched = None
             self._may_lead_until_s = -inf
         self.report.leads = False
         self.report.is_linked = False
@@ -217,7 +230,7 @@ class Replica:
         await asyncio.to_thread(self.volume.sync)
 
     async def _claim_if_due(self) -> None:
-        """Begin a term as its primary, if there is no sign of another primary and election.py allows it."""
+        """Begin a term as its primary, if there is no sign of another primary and this instance has the newest data."""
         self._update_report()
         others = self._others
         if self.primary or any(report.is_linked for report in (self.report, *others)):
@@ -238,7 +251,10 @@ class Replica:
             self._may_lead_until_s = monotonic() + PATIENCE_S
 
     def _watch_members(self) -> None:
-        """Restart Sentinel if it has other addresses or another term. It is left alone while it may be holding an election."""
+        """Restart Sentinel if it has ended, or has outdated members or an outdated term. A single replica runs no Sentinel.
+
+        While there is no primary, Sentinel is left alone, because it may be holding an election.
+        """
         instance = self.instance
         has_ended = self.sentinel.process is None or self.sentinel.process.poll() is not None
         if not instance.others:
@@ -250,7 +266,10 @@ class Replica:
     # --- the server -------------------------------------------------------------------------------------------------------------
 
     def _join(self) -> None:
-        """Start Redis if there is a primary to follow. Damaged files are given up only once that has loaded its own."""
+        """Start Redis if there is a primary to follow.
+
+        Damaged files are deleted only once the primary has a position in its own term, which shows that it has loaded its data.
+        """
         primary = self.primary
         if primary and self.volume.is_damaged and primary.position.epoch == primary.term.epoch:
             logger.warning("the damaged files are deleted, and the primary's data is copied")
@@ -277,6 +296,7 @@ class Replica:
         self._applied = {}
 
     async def _set(self, name: str, value: object) -> None:
+        """Change a setting of the running Redis, unless it is known to have that value."""
         if self._applied.get(name) != value:
             self._applied[name] = None  # unknown, if the call fails
             await self.server.connection.call("CONFIG", "SET", name, value)
@@ -286,6 +306,8 @@ class Replica:
         """Reject all writes, and make the clients connect again, which they do through the stable address."""
         self._serves_until_s = -inf
         if self._applied.get(_GUARD, FENCED) != FENCED:
+            # Wait until the relays have noticed that this instance is not serving, so that reconnecting clients are not sent
+            # here.
             await asyncio.sleep(_RELAY_S)
             # In one transaction, so that no client sees the error, which most would not retry.
             kills = [("CLIENT", "KILL", "USER", user) for user in (*self.report.users, "default")]
@@ -303,12 +325,14 @@ class Replica:
             raise
         self.info = info
         self.answered_s = self.clock.monotonic()
+        # The instance is *named* if the highest term has it as the primary.
         is_named = self.volume.record.term.address == self.instance.own.address
         if not is_named or info["role"] != "master":
             await self._follow(info)
         elif self._may_lead:
             await self._lead(info)
-        else:  # Sentinel would make the others copy its data.
+        else:
+            # Its data may be outdated, and Sentinel would make the other replicas copy that data.
             logger.warning("no majority has confirmed this instance as the primary in time, so its Redis stops")
             await self.stop_server()
 
@@ -318,7 +342,8 @@ class Replica:
         record = self.volume.record
         instance = self.instance
         others = self._others
-        if not report.leads:  # it may write alone only if it knows that no other member could take over
+        if not report.leads:
+            # A fresh primary may write alone only if every other member reports that it is no witness, and so cannot take over.
             non_witnesses = [other for other in others if not other.is_witness]
             report.needs_majority = len(non_witnesses) < len(instance.others)
         if not instance.others:
@@ -337,10 +362,12 @@ class Replica:
         if is_confirmed:
             record.position = Position(record.term.epoch, int(info["master_repl_offset"]))
             record.witnessed_ms = instance.revision_ms
+        # INFO has one field for each connected replica, with its state and its lag in seconds.
         has_standby = any("state=online" in value and _lag_s(value) <= LEASE_S for value in info.values())
         if is_confirmed and (has_standby or not report.needs_majority):
             standbys_min = 1 if report.needs_majority else 0
-            await self._set(_GUARD, standbys_min)  # with which Redis also stops if this process hangs
+            # With this setting, Redis itself stops taking writes when it loses its standbys, even if the launcher hangs.
+            await self._set(_GUARD, standbys_min)
             self._serves_until_s = until_s
         else:
             await self._fence()
@@ -359,8 +386,9 @@ class Replica:
         self._may_lead_until_s = min(self._may_lead_until_s, monotonic() + PATIENCE_S)
         await self._fence()
         primary = self.primary
+        # Redis is *aimed* if it is configured to replicate from the term's primary. It is *linked* if it also receives data.
         is_aimed = (info.get("master_host"), int(info.get("master_port", 0))) == record.term.address
-        # Any other Redis that calls itself a master is being promoted, and the term that says so is on its way.
+        # A master that was not deposed is left alone: Sentinel is promoting it, and this launcher has yet to learn that term.
         if primary and not is_aimed and (info["role"] != "master" or self._is_deposed):
             await self.server.connection.call("REPLICAOF", *record.term.address)
         if info["role"] != "master":
@@ -371,6 +399,7 @@ class Replica:
         self._is_synced = report.is_linked and (self._is_synced or is_stored)
         if self._is_synced:
             record.position = Position(record.term.epoch, int(info["slave_repl_offset"]))
+            # While the primary needs a majority for its writes, this instance is a witness, and stays fit for a promotion.
             is_witness = primary is not None and primary.needs_majority
             if is_witness:
                 record.witnessed_ms = self.instance.revision_ms
@@ -380,7 +409,10 @@ class Replica:
         report.is_standby = self._is_synced and self._may_lead
 
     async def _accept_logins(self) -> None:
-        """Follow a rotation. Deleting a user closes its connections, but those of `default` may have either password."""
+        """Update Redis's users after a rotation of the application's credentials.
+
+        Deleting a user closes its connections. Those of `default` are closed too, since they may have used the retired password.
+        """
         logins = self.instance.logins
         if self.report.users != tuple(logins):
             call = self.server.connection.call
@@ -412,7 +444,10 @@ class Replica:
         successors = [member for member in self.instance.others if member.volume in caught_up_volumes()]
         if not successors:
             raise RedisError("no standby has caught up")
-        await self.stop_server()  # or its pings would take the other standby past the successor's history
+        # Stop Redis first. Its pings advance the replication offset, and could take the other standby past the successor's
+        # offset.
+        await self.stop_server()
+        # Sentinel is given only the successor, so that it cannot promote another replica.
         self.sentinel.start(sentinel_lines(self.instance, term, successors[:1]))
         self._watched = None
 
@@ -425,7 +460,8 @@ class Replica:
             return record.term > term
 
         await _until(is_promoted, 2 * DOWN_AFTER_S)
-        await _until(self._has_primary, DOWN_AFTER_S)  # this launcher's report may be needed for the majority
+        # Keep answering until the successor leads, because it may need this launcher's report for its majority.
+        await _until(self._has_primary, DOWN_AFTER_S)
 
     async def _has_primary(self) -> bool:
         return self.primary is not None
@@ -438,7 +474,8 @@ class Replica:
                 info = await self.server.connection.fields("INFO")
                 if info["loading"] == "0" and self.report.position.epoch == self.report.term.epoch:
                     self.volume.record.position = Position(self.report.term.epoch, int(info["master_repl_offset"]))
-        # Redis refuses to stop during the first rewrite after a copy, which the position does not count yet.
+        # An instance that may not lead is killed at once. Redis refuses to stop during the first rewrite of its append-only file
+        # after a full copy, and the recorded position does not include that copy yet, so nothing is lost.
         await self.server.stop(STOP_S if self._may_lead else 0)
         self.report.leads = False
         self._forget_following()

@@ -1,4 +1,9 @@
-"""The part of `loggos db rotate` that concerns a Redis. Its launcher changes the users, as the instance's file says."""
+"""The Redis-specific part of `loggos db rotate`, which replaces the passwords with which applications sign in.
+
+Each kind of database has a module with these three functions, which a node's agent calls. For Redis there is little to do: the
+agent writes the wanted logins into a file of each replica (*instance*), and the replica's supervising process (*launcher*)
+changes Redis's users to match that file. So this module only checks that the change has happened.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +20,7 @@ if TYPE_CHECKING:
 
 
 async def enforce(host: Host, task: Task) -> None:
-    """Return if an instance accepts exactly the present logins. Raises LoggosError or OSError until then."""
+    """Check that the instance of `task` accepts exactly the wanted logins. Raises LoggosError or OSError until it does."""
     instance = await instance_of(host, task)
     with closing(await launcher_of(host, task, instance, LEASE_S)) as launcher:
         if (await launcher.report()).users != tuple(instance.logins):
@@ -23,10 +28,13 @@ async def enforce(host: Host, task: Task) -> None:
 
 
 async def written(host: Host, task: Task) -> int:
-    """Return a constant. `enforce` repairs nothing, so no write is a reason to repeat it."""
+    """Return a version number of the instance's logins, at whose change the caller repeats `enforce`.
+
+    It is constant for Redis, because `enforce` repairs nothing, so repeating it would be useless.
+    """
     return 0
 
 
 async def why_internal_stays(host: Host, name: str) -> str:
-    """Return the sentence on the password that is not rotated."""
+    """Return the sentence that tells the user why the administrator's password is not rotated."""
     return "The password with which its instances sign in to each other stays. No application receives it."

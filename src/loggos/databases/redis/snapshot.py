@@ -1,4 +1,9 @@
-"""The backup command of a Redis's volume. It runs beside the instance, and fills the folder that backups copy."""
+"""The command that saves a Redis replica's data for a backup.
+
+It runs as a separate process next to the replica, before each backup of the replica's volume. It fills the volume's snapshot
+folder, which is all that a backup copies, with an RDB dump and with the volume's *record*. The record has the *position*, which
+says how recent the data is, so that the replica with the newest data becomes the primary after a restore.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +21,7 @@ from loggos.databases.redis.volume import DUMP, RECORD, read_record
 from loggos.fleet.managed.redis import names
 
 POLL_S: Final = 0.1
-ANSWER_S: Final = 60.0
+ANSWER_S: Final = 60.0  # the timeout of each command to Redis
 
 
 async def _await_idle(redis: Connection) -> dict[str, str]:
@@ -35,12 +40,14 @@ async def take_snapshot() -> None:
     login = (names.ADMIN, instance.admin_password)
     redis = Connection(local_host(os.environ["LOGGOS_HOST"]), own_port(), trusting(instance), *login, timeout_s=ANSWER_S)
     await _await_idle(redis)
+    # The record is read before the dump is made, so that its position never claims more data than the dump has.
     record = read_record(volume)
     if record is None or record.position == EMPTY:
         raise RedisError("it has not received its data yet")
+    # A primary has no master_link_status, and passes.
     if (await redis.fields("INFO", "replication")).get("master_link_status", "up") != "up":
         raise RedisError(f"it is not connected to a primary, so its data may be old: see `loggos db show {instance.name}`")
-    (volume / DUMP).unlink(missing_ok=True)  # so that a failure cannot pass off an earlier one
+    (volume / DUMP).unlink(missing_ok=True)  # An earlier dump must not be mistaken for this one if saving fails.
     await redis.call("BGSAVE")
     if (await _await_idle(redis))["rdb_last_bgsave_status"] != "ok":
         raise RedisError(f"it cannot write the file: see `loggos fleet logs {instance.name}`")

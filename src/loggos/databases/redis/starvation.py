@@ -1,7 +1,11 @@
-"""Makes an instance's Sentinel wait longer for a primary while Redis is starved of CPU (docs/reference/timeouts.md).
+"""Makes Sentinel wait longer for a silent primary while Redis is *starved*: ready to run, but given no CPU.
 
-Only the primary's launcher can measure that, so it reports it to the others. Waiting longer extends no lease.
-It measures only while it is not settled (pace.py), which begins with the first late answer from Redis.
+This avoids needless fail-overs on a busy machine. Each replica's supervising process, its *launcher*, runs the three loops here.
+Only the primary's own launcher can measure the primary's starvation, so it tells the other launchers in its *report*. A longer
+wait does not extend the time for which an isolated primary may take writes.
+
+Measuring has a cost, so a launcher does not measure while it is *settled*, which means that it has seen no recent sign of
+trouble. The first late answer from Redis ends that state.
 """
 
 from __future__ import annotations
@@ -18,14 +22,17 @@ from loggos.databases.redis.election import BUSY_DOWN_AFTER_S, DOWN_AFTER_S, LEA
 from loggos.databases.redis.replica import Replica
 from loggos.lib.starvation import StarvationMeter
 
-ROUND_S: Final = 1.0  # shorter than WATCH_S, so that the clock is measured throughout
-STARVED_SHARE: Final = 0.4  # of a round, from which Redis counts as starved; one of the round's two measurements can reach it
-# For which it counts as starved afterwards, since each change makes Sentinel write its file. It is below BUSY_DOWN_AFTER_S.
+ROUND_S: Final = 1.0  # the period of measuring; below the 3 s for which `clock.watch` lasts, so that there are no gaps
+# Redis is starved if it has waited for a CPU for this share of a period. The clock takes two samples in each period, and one of
+# them alone can reach this share.
+STARVED_SHARE: Final = 0.4
+# Redis keeps counting as starved for this long, because each change of the timeout makes Sentinel rewrite its file. The value is
+# below BUSY_DOWN_AFTER_S, Sentinel's timeout after a recent starvation.
 HOLD_S: Final = 10.0
 
 
 async def keep_clock(replica: Replica) -> None:
-    """Keep the clock of the instance's Redis informed of how long that waits for a CPU, until cancelled."""
+    """Feed the time that Redis waits for a CPU to `replica.clock`, which leaves it out of timeouts. This runs until cancelled."""
     meter = StarvationMeter()
 
     async def read() -> float:
@@ -54,7 +61,7 @@ async def keep_reporting(replica: Replica) -> None:
 async def keep_sentinel_patient(replica: Replica) -> None:
     """Derive from the reports how long Sentinel should wait, and configure it whenever that changes, until cancelled."""
     process = None
-    applied_s: int | None = DOWN_AFTER_S
+    applied_s: int | None = DOWN_AFTER_S  # the timeout that the running Sentinel has
     last_starved_s = -inf
     while True:
         await replica.pace.next_round()
@@ -63,11 +70,11 @@ async def keep_sentinel_patient(replica: Replica) -> None:
             last_starved_s = monotonic()
         wanted_s = down_after_s(primary, calm_s=monotonic() - last_starved_s)
         replica.down_after_s = wanted_s
-        # A starved launcher has longer to answer, which saves it a handshake.
+        # Give a starved launcher longer to answer, because a timeout closes the connection and would cost it another handshake.
         replica.peers.timeout_s = BUSY_DOWN_AFTER_S if wanted_s > DOWN_AFTER_S else LEASE_S
         if replica.sentinel.process is not process:
             process = replica.sentinel.process
-            applied_s = DOWN_AFTER_S  # as in its configuration
+            applied_s = DOWN_AFTER_S  # A restarted Sentinel has the timeout of its configuration file.
         if process is None or wanted_s == applied_s:
             continue
         applied_s = None  # unknown, if the call fails

@@ -1,4 +1,10 @@
-"""Derives a Redis's status from the fleet's rows, and from the reports that its launchers publish. It contacts no instance."""
+"""Derives the status and the problems of a Redis, as `loggos db show` prints them. It contacts no replica.
+
+There are two sources. `fleet` has the cluster's tables of workloads and of *tasks*, which are the processes that run replicas.
+`tree` has the znodes, in which each replica's supervising process, its *launcher*, publishes a *report* of its state. The
+primary's report includes the outcome of a periodic test write. A task is *visible* if its node is live, so that its row in the
+tables is current. `wall_ms` is the present Unix time.
+"""
 
 from __future__ import annotations
 
@@ -61,6 +67,7 @@ def _instance(fleet: FleetTables, replica: int, task: Task | None, report: Insta
 def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0) -> DatabaseView:
     """Return the status of a workload that is a Redis."""
     name = workload.name
+    # These are the tasks that are placed on a node and have not ended, by replica number.
     tasks = {task.number: task for task in fleet.open_tasks_of(name) if task.holds_room}
     reports = {replica: report for replica, task in tasks.items() if (report := _report(fleet, tree, task, wall_ms))}
     wanted_replicas = 0 if workload.is_stopped else workload.replicas
@@ -78,11 +85,13 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
         waiting=tuple(why_waiting(fleet, workload)),
     )
     primary = reports[status.primary.replica] if status.primary else None
+    # The health checks have found a primary, but it has no current report.
     is_unknown = any(task.is_primary and fleet.is_visible(task) and task.number not in reports for task in tasks.values())
     state = _state(status, workload, primary, is_unknown=is_unknown)
     is_serving = any(report.leads and tasks[replica].is_ready for replica, report in reports.items())
     if state == "down" and workload.replicas == 1 and is_serving:
-        state = "starting"  # Its agent checks for a primary less often than for readiness, which has ended the rollout.
+        # A node checks for the primary less often than for readiness, so the rollout can end before the primary is known.
+        state = "starting"
     obstacles = (report.obstacle for report in reports.values() if report.obstacle and state == "down")
     return replace(
         status,
@@ -96,6 +105,16 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
 
 
 def _state(view: DatabaseView, workload: Workload, primary: InstanceState | None, *, is_unknown: bool) -> str:
+    """Return the state of the whole Redis. `primary` is the primary's report, if there is one.
+
+    - "stopped": the user has stopped it.
+    - "starting": its first rollout has no primary yet, or the primary has yet to make its first test write.
+    - "unknown": a primary seems to run, but does not report.
+    - "down": it has no primary.
+    - "failing": the primary's test write fails.
+    - "degraded": it takes writes, but a standby is missing.
+    - "ready": all replicas work.
+    """
     if workload.is_stopped:
         return "stopped"
     if primary is None and workload.rollout is RolloutState.ROLLING and workload.revision == 1:
@@ -110,6 +129,7 @@ def _state(view: DatabaseView, workload: Workload, primary: InstanceState | None
 
 
 def _findings(name: str, primary: InstanceState | None, reports: dict[int, InstanceState]) -> Iterator[Finding]:
+    """Yield the problems that the reports show: failing writes, nearly full memory, and errors of the disk."""
     logs = f"See `loggos fleet logs {name}`"
     if primary and primary.write_failure:
         reason = primary.write_failure.removesuffix(".")
@@ -127,7 +147,7 @@ def _findings(name: str, primary: InstanceState | None, reports: dict[int, Insta
 
 
 def troubles(view: DatabaseView) -> Iterator[Trouble]:
-    """Yield a Redis's problems, apart from those that any service can have."""
+    """Yield the entries for the cluster's list of problems: an outage that the state shows, and the view's own findings."""
     name = view.name
     remedy = f"See `loggos db show {name}` and `loggos fleet logs {name}`"
     states = ", ".join(

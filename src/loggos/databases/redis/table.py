@@ -1,4 +1,8 @@
-"""Expands the table [redis.NAME] of a fleet file into a service with a volume and a stable address."""
+"""Expands the table [redis.NAME] of a *fleet file*, the TOML file in which users declare what the cluster runs.
+
+The result is the specification of an ordinary service. Each replica has a volume, and runs a *launcher* process that supervises
+Redis and Sentinel and answers the health checks. The check `primary` selects the replica to which clients are connected.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,8 @@ from loggos.fleet.specs.workloads import Pairs, Redis, VolumeSpec, WorkloadSpec
 MEMORY_MIB_MIN: Final = 128
 SIZE_PER_MEMORY: Final = 4  # the volume's default size, as a multiple of the memory
 _DEFAULTS: Final = {"memory": "256MiB", "start_timeout": "15m", "stop_timeout": "2m"}
-# The settings of Redis that a fleet file may not set.
+# The settings that a fleet file may not set, because Loggos relies on its own values. The pattern's three lines cover: listening,
+# files and process management; users and the role in replication; fencing of writes, and the append-only file.
 _MANAGED: Final = re.compile(
     r"port|bind\S*|unixsocket\S*|tls-\S+|dir|\S*file|\S+name|include|loadmodule|enable-\S+|daemonize|supervised|cluster-\S+"
     r"|user|requirepass|rename-command|(master|primary)(auth|user)|(replica|slave)(of|-priority|-read-only|-announce\S+)"
@@ -36,6 +41,7 @@ def expand(name: str, section: Section) -> WorkloadSpec:
     if spec.count == 2:
         raise section.error("replicas", "Sentinel needs a majority, so 2 replicas would stop when either fails: use 1 or 3")
     size_mib = section.get("size", parse_disk, SIZE_PER_MEMORY * spec.resources.memory_mib)
+    # `loggos.fleet.redis` is an alias of this package. Stored specifications use that name, which older nodes know too.
     backup = ("python", "-m", "loggos.fleet.redis.snapshot")
     return replace(
         spec,
@@ -49,6 +55,7 @@ def expand(name: str, section: Section) -> WorkloadSpec:
 
 
 def _read_settings(section: Section, _: WorkloadSpec) -> Pairs:
+    """Return the subtable `settings` as sorted pairs of a name and a value for redis.conf."""
     table = section.table("settings")
     return tuple(sorted((key.lower(), table.get(key, partial(_parse_setting, key.lower()), "")) for key in table.values))
 
@@ -65,6 +72,7 @@ def _parse_setting(name: str, value: object) -> str:
     return text or '""'
 
 
+# The keys that the table accepts, each with the field of the specification that it sets.
 KEYS: Final = key_table(
     Key("replicas", "count", integer(1, 3), default=1),
     SHARED_KEYS["memory"],

@@ -1,4 +1,8 @@
-"""Finds out whether any client uses a Redis. Clients keep their connections, and Redis closes no idle one."""
+"""Finds out whether any application uses a Redis, by looking for its connections and keys on the primary.
+
+The present connections are good evidence, because clients keep theirs open, and Redis closes no idle connection. Loggos's own
+connections all sign in as the administrator.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,8 @@ if TYPE_CHECKING:
     from loggos.fleet.state.table_rows import Task
 
 TIMEOUT_S: Final = 3.0
-OWN_CONNECTIONS_MAX: Final = 50  # of launchers, Sentinels and standbys; with more, the list of clients is not read
+# Loggos's supervisors, Sentinels and standbys never need more connections, so a higher count proves that there is a client.
+OWN_CONNECTIONS_MAX: Final = 50
 
 
 async def is_used(host: Host, primary: Task) -> bool:

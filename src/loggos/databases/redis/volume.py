@@ -1,8 +1,9 @@
-"""An instance's volume: Redis's append-only file (AOF), and the record of its term and position.
+"""Manages the data directory, or *volume*, of a Redis replica: its append-only file (AOF), and a small record next to it.
 
-The *term* names the primary that the instance last knew, and the *position* says how recent the volume's data is. After all
-replicas have restarted, the one with the highest position becomes the primary (election.py). So a position must never claim more
-than the AOF holds.
+The process that supervises the replica opens the volume before it starts Redis. The record has the *term*, which names the
+primary that the replica last knew, and the *position*, an epoch and a replication offset that say how recent the data is. After
+all replicas have restarted, the one with the highest position becomes the primary. So a position must never claim more than the
+AOF holds. The folder SNAPSHOT has the dump and the record that a backup copies and a restore brings back.
 """
 
 from __future__ import annotations
@@ -23,20 +24,22 @@ logger = logging.getLogger("loggos.redis")
 
 RECORD: Final = "position.json"
 DUMP: Final = "dump.rdb"
-_AOF: Final = "appendonly.aof"  # of Redis 6.2. Later versions move it into their folder, and all accept an RDB file as one
-_RECORD_BYTES: Final = 512  # one sector, which is overwritten in place: atomically, and also on a full disk
+# The single AOF of Redis 6.2. Later versions move it into _AOF_FOLDER. All versions accept an RDB dump under this name.
+_AOF: Final = "appendonly.aof"
+_RECORD_BYTES: Final = 512  # One sector, so that overwriting it in place is atomic and works on a full disk.
 _AOF_FOLDER: Final = "appendonlydir"
-_CHECKSUM_BYTES: Final = 8  # at the end of an RDB file. They may be zeros
+_CHECKSUM_BYTES: Final = 8  # An RDB dump ends with a checksum of this size, which may be all zeros.
 _CHUNK_BYTES: Final = 1 << 20
-_UNRECORDED: Final = Position(0, 1)  # of data from elsewhere
+_UNRECORDED: Final = Position(0, 1)  # The position of data that came without a record. It outranks only an empty volume.
 
 
 class Record(msgspec.Struct):
-    """What an instance remembers."""
+    """What a replica remembers across restarts."""
 
     term: Term = Term()
     position: Position = EMPTY
-    witnessed_ms: int = 0  # the revision under which it was last a primary or a standby
+    # Identifies, by its time, the version of the specification under which the replica was last a primary or a standby, or is 0.
+    witnessed_ms: int = 0
 
 
 def read_record(folder: Path) -> Record | None:
@@ -47,7 +50,7 @@ def read_record(folder: Path) -> Record | None:
 
 
 class Volume:
-    """Opening it makes its files fit for Redis to load, if that is possible without losing data."""
+    """An open volume. Opening repairs its files for Redis if that loses no data, and sets `is_damaged` if the AOF is lost."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -56,17 +59,20 @@ class Volume:
         self._written = b""
         self.record = read_record(folder) or Record(position=_UNRECORDED)
         self._file = os.open(folder / RECORD, os.O_WRONLY | os.O_CREAT, 0o600)
-        for abandoned in (*folder.glob("temp-*.rdb"), *folder.glob("temp-*.aof")):  # by a Redis that was killed
+        for abandoned in (*folder.glob("temp-*.rdb"), *folder.glob("temp-*.aof")):  # A Redis that was killed leaves these behind.
             abandoned.unlink()
         if (folder / _AOF).exists() or any(folder.glob(f"{_AOF_FOLDER}/*.manifest")):
             self._cut_zeros()
         elif self.record.witnessed_ms:
+            # The replica has had data, so a missing AOF is a loss.
             logger.error("%s has lost its append-only file, or the manifest that lists its parts", folder)
             self.is_damaged = True
         elif (folder / SNAPSHOT / DUMP).exists():
+            # The volume was restored from a backup.
             snapshot = read_record(folder / SNAPSHOT) or Record(position=_UNRECORDED)
             self._begin_with(folder / SNAPSHOT / DUMP, snapshot.position)
         elif self.record.position == _UNRECORDED and (folder / DUMP).exists():
+            # A dump without a record was brought here from another Redis.
             self._begin_with(folder / DUMP, _UNRECORDED)
         else:
             self.record = Record(self.record.term)
@@ -97,7 +103,7 @@ class Volume:
         self.is_damaged = False
 
     def _begin_with(self, dump: Path, position: Position) -> None:
-        """Make a snapshot the AOF. With an AOF configured, Redis would ignore it, and start empty."""
+        """Rename a dump to be the AOF, and record its position. With an AOF configured, Redis would ignore the dump itself."""
         logger.info("the data comes from %s", dump)
         self.record = Record(self.record.term, position)
         self.write()
@@ -112,10 +118,12 @@ class Volume:
             return
         size = last.stat().st_size
         cut = _final_zeros(last)
+        # The single AOF may be a renamed dump, whose checksum must stay.
         harmless_zeros = _CHECKSUM_BYTES if last.name == _AOF else 0
         if cut > harmless_zeros:
             logger.warning("the last %d bytes of %s are zeros, as after a power cut, and are cut off", cut, last)
             os.truncate(last, size - cut)
+            # Move the position back by the lost bytes, so that it claims no more than the AOF holds.
             position = self.record.position
             if position.epoch:
                 self.record.position = Position(position.epoch, position.offset - cut)

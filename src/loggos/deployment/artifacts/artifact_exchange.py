@@ -1,10 +1,14 @@
 """Lets the tasks of a node fetch and store *artifacts*: the builds and the Python environments of applications.
 
-A task's `prepare` command calls the agent through a Unix socket (fleet/code/link.py is the client). Each call and each reply is
-one line of JSON, and a file travels with it as a descriptor. The first task that needs a missing artifact *claims* it on the
-replicated log, makes it, and *publishes* it. The others wait for that, and then get the file.
+The exchange runs in the node's *agent*, which starts the node's *tasks*, and has a copy of the cluster's replicated tables
+(`agent.machine`). Before a task's own command, its `prepare` command installs and builds; the task's state is PLACED meanwhile.
+That command calls the exchange through a Unix socket. Each call and each reply is one line of JSON, and a file travels with it as
+a descriptor. A *ticket* proves which task is calling, and gives access only to the artifacts of that task's application.
 
-A ticket proves that a caller belongs to one of the node's tasks. It reaches only the artifacts of that task's application.
+An artifact's *row* in the tables is identified by its kind, its platform and its *inputs*, a digest of what it is made from. The
+first task that needs a missing artifact *claims* the row on the replicated log, makes the file, and *publishes* it. Other tasks
+wait for that, and then get the file. A *revision*, which is a version of a workload's specification, is *bound* to the row from
+which it first started. A specification that was promoted from another environment *pins* the files with which it ran there.
 """
 
 from __future__ import annotations
@@ -46,35 +50,40 @@ if TYPE_CHECKING:
     from loggos.operations.code_store import CodeStore
 
 CALL_BYTES_MAX: Final = 256 << 10
-CALLS_MAX: Final = 64  # that are served at a time, so that callers cannot use up the agent's descriptors
+CALLS_MAX: Final = 64  # the most calls that are served at a time, so that callers cannot use up the agent's descriptors
 CALL_S: Final = 3.0  # for a caller to send its line
-WAIT_S: Final = 5.0  # for a change of the tables, before the caller asks again
+WAIT_S: Final = 5.0  # the longest wait for a change of the tables, after which the caller gets a reply and asks again
 SECRET_BYTES: Final = 32
-_ADDRESS_DIGITS: Final = 24  # of a signature, in the socket's name
+_ADDRESS_DIGITS: Final = 24  # how many digits of a signature go into the socket's name
 _PAST: Final = "the task is no longer being prepared"
 
 logger = logging.getLogger("loggos.fleet")
 
-Reply = dict[str, Any]  # `file` is the path of a file that goes with it
+Reply = dict[str, Any]  # The key "file", if present, has the path of a file to send as a descriptor.
 
 
 class _Call(msgspec.Struct, frozen=True):
+    """A request: to find an artifact, publish it, report that making it has failed, or get the files of a `revision`."""
+
     action: Literal["find", "publish", "fail", "revision"]
     ticket: str
-    kind: str = ""
+    kind: str = ""  # BUILD or ENVIRONMENT
     platform: str = ""
     inputs: str = ""
-    variables: tuple[str, ...] = ()
-    wants_file: bool = False
-    waits: bool = True  # for another task that has the claim
-    said: str = ""  # the reason for waiting that the caller knows already
-    damaged: str = ""  # the digest that the file of the last reply did not have
+    variables: tuple[str, ...] = ()  # the names of the environment variables that are among the inputs
+    wants_file: bool = False  # If false, the digest suffices.
+    waits: bool = True  # whether the caller will wait for another task that has the claim
+    said: str = ""  # the reason for waiting in the previous reply; while it holds, the next reply is delayed
+    damaged: str = ""  # the expected digest of the previous reply's file, if the caller has found that file damaged
     failure: str = ""
     revision: int = 0
 
 
 class ArtifactExchange:
-    """Serves the `prepare` commands of a node. The secret in `directory` keeps the address and tickets through a restart."""
+    """Serves the `prepare` commands of a node.
+
+    The socket's address and the tickets are derived from a secret in `directory`, so they stay valid when the agent restarts.
+    """
 
     def __init__(self, agent: Agent, store: CodeStore, directory: Path) -> None:
         self._agent = agent
@@ -91,6 +100,7 @@ class ArtifactExchange:
         agent.env.spawner.spawn(self._accept(), "artifact exchange")
 
     def _listen(self, secret: bytes) -> None:
+        """Listen on the address that a secret gives: an abstract socket on Linux, or else a temporary file. Raises OSError."""
         if len(secret) != SECRET_BYTES:
             raise OSError("the secret is incomplete")
         self._secret = secret
@@ -107,7 +117,7 @@ class ArtifactExchange:
         return hmac.digest(self._secret, text.encode(), "sha256").hex()
 
     def ticket(self, task: Task) -> str:
-        """Return what identifies a task until it ends."""
+        """Return the ticket that identifies a task to the exchange until the task ends."""
         return f"{task.id}:{self._sign(f'{task.id} {task.token}')}"
 
     # --- the socket -------------------------------------------------------------------------------------------------------------
@@ -115,7 +125,7 @@ class ArtifactExchange:
     async def _accept(self) -> None:
         slots = asyncio.Semaphore(CALLS_MAX)
         with self._listener:
-            while not await self._agent.catch_up():  # A mirror that is behind would not know the callers.
+            while not await self._agent.catch_up():  # An outdated copy of the tables would not know the callers.
                 pass
             while True:
                 await slots.acquire()
@@ -160,13 +170,14 @@ class ArtifactExchange:
             self._agent.env.loop.remove_reader(connection.fileno())
 
     async def _reply(self, call: _Call, files: list[IO[bytes]]) -> Reply:
-        """Check a call's ticket, and carry the call out. A failure becomes an "error", or a "retry" if it may pass."""
+        """Check the ticket, and carry the call out. A permanent failure is returned as "error", a temporary one as "retry"."""
         task_id, _, _ = call.ticket.partition(":")
         task = self._agent.machine.tasks.get(int(task_id))
         is_known = task is not None and hmac.compare_digest(call.ticket.encode(), self.ticket(task).encode())
         if task is None or not is_known or not task.holds_room:
             return {"error": "the task has ended"}
-        if task.state is not TaskState.PLACED and call.action in ("publish", "fail"):  # A volume's backup command only reads.
+        if task.state is not TaskState.PLACED and call.action in ("publish", "fail"):
+            # A running task may still fetch artifacts, as the backup command of its volume does, but it may not store any.
             return {"error": _PAST}
         try:
             if call.action == "find":
@@ -181,9 +192,14 @@ class ArtifactExchange:
     # --- the calls --------------------------------------------------------------------------------------------------------------
 
     async def _find(self, task: Task, call: _Call, lost: str = "") -> Reply:
-        """Return the artifact, or a reason to wait for it. A reply with neither means that the caller must make it.
+        """Return the reply to a search for an artifact, after claiming the artifact for the task if no other task has done so.
 
-        `lost` is the digest of a stored artifact whose file has turned out to be missing.
+        - "sha256", with "file" if the caller wants it: the artifact is stored.
+        - "needs_inputs": the caller must compute the inputs, and call again.
+        - "wait", or "error" if the caller does not wait: another task is making the artifact.
+        - An empty reply, or only a "note" for the user: the caller has the claim, and must make the artifact.
+
+        `lost` is the digest of a stored environment whose file has turned out to be missing, and which is therefore made again.
         """
         machine = self._agent.machine
         spec = machine.spec_of(task)
@@ -191,6 +207,7 @@ class ArtifactExchange:
             return {"needs_inputs": True}
         row = self._bound_row(task, call)
         wall_ms = self._agent.env.clock.wall_ms()
+        # No claim is needed if the row has a file, a task that is making the file, or a recent failure that still applies.
         is_decided = row and (row.sha256 or is_being_made(machine, row) or failure_holds(machine, row, task, wall_ms))
         if lost or not row or not is_decided:
             claim = ClaimArtifact(task.node, task.epoch, task.id, call.kind, inputs, call.platform, call.variables, lost)
@@ -206,7 +223,8 @@ class ArtifactExchange:
         if row.task == task.id and not row.failure:
             is_pinned = spec.code is not None and any(pin.kind == BUILD for pin in spec.code.pinned)
             return {"note": f"The promoted release has no build for {call.platform}"} if is_pinned else {}
-        # The builder ends first, so that the release's failure names the task that has the output.
+        # After a failed build, keep waiting until the task that built has ended or its node is lost. That task thus fails first,
+        # and the release's failure names the task that has the build's output.
         if row.failure and (maker is None or maker.state is not TaskState.PLACED or machine.is_unattended(maker)):
             raise InputError(f"in task {row.task} of {row.workload}, {row.failure}")
         why = f"task {row.task} of {row.workload} is making the {call.kind}"
@@ -215,7 +233,11 @@ class ArtifactExchange:
         return {"wait" if call.waits else "error": why}
 
     def _inputs(self, task: Task, call: _Call) -> str:
-        """Return the inputs of a build that the revision, or that of a session's workload, already has, or else the call's."""
+        """Return the inputs that identify the artifact of a call, or "" if the caller has yet to compute them.
+
+        A pinned file's digest comes first, then the inputs of a build to which the revision is bound, and then the call's own. A
+        *session*, which is a task of `loggos fleet exec`, also reuses the build of the workload in which it runs.
+        """
         machine = self._agent.machine
         revision = machine.revisions[task.workload, task.revision]
         spec = revision.spec
@@ -239,7 +261,10 @@ class ArtifactExchange:
         return row if row is not None and binding_of(revision) in row.bindings else None
 
     async def _commit(self, command: Command, task: Task, call: _Call) -> Artifact:
-        """Return the call's row after a command. It is rejected while this agent has yet to adopt the task."""
+        """Propose a command on the replicated log, and return the call's row as it is afterwards.
+
+        Raises LoggosError if the command is rejected, as it is while a restarted agent has yet to take over the task.
+        """
         if task.state is not TaskState.PLACED:
             raise InputError(_PAST)
         outcome = await self._agent.propose(command)

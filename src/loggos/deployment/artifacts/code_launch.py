@@ -1,7 +1,13 @@
-"""The launch step that gives a task its uploaded folder, and the Python environment for that folder's requirements.
+"""Gives a task its uploaded folder, and the Python environment for that folder's requirements.
 
-The agent only downloads the archive. It then adds a `prepare` command to the task's launch, which runs before the task's own
-command, and which unpacks, installs and builds. That command gets its instructions as a `Request` in a variable.
+A node's *agent* starts the node's *tasks*. Before it does, it passes each task's `Launch` (its command, variables and files)
+through steps such as `CodeStep`. This step only downloads the folder's archive. It then adds a `prepare` command, which runs
+before the task's own command, and which unpacks, installs and builds. That command gets a `Request` in a variable.
+
+A *lock* is the digest of a resolved list of requirements. *Artifacts* are finished builds and environments, which nodes share
+through the agent's *exchange*. A specification that was promoted from another environment *pins* the artifacts to use. A
+*managed* workload is one that Loggos itself provides, such as a database, and may bring its own Python programs. An *account* is
+a separate Unix user, under which a node may run an application's tasks.
 """
 
 from __future__ import annotations
@@ -42,7 +48,11 @@ _VERSION_DIGITS: Final = 32  # of a variable's digest
 
 
 def variable_versions(spec: WorkloadSpec, commit: str) -> dict[str, str]:
-    """Return the variables that users have set for a workload, each with a text that changes with it and reveals no secret."""
+    """Return a digest of each variable that users have set for a workload, by name. A build depends on these digests.
+
+    For a secret, the digest covers only its name and version, so it reveals nothing. The credentials of package indexes are left
+    out, because only the installer receives them.
+    """
     values = dict(spec.environment)
     if commit:
         values["LOGGOS_COMMIT"] = commit
@@ -75,7 +85,7 @@ class CodeStep:
         self._exchange = exchange
         self._machine = context.machine
         self._store = store
-        self._variables = variables  # the node's, of which the installer gets some and the task none
+        self._variables = variables  # the node's environment variables; the installer gets some of them, and the task gets none
         self._layout = Layout(Path(context.section.directory))
         self._environments = self._layout.cache / "environments"
 
@@ -95,12 +105,17 @@ class CodeStep:
             builds=str(self._environments.with_name("builds")),
             inputs=repr((spec.application, spec.secrets, spec.roles)),
         )
+        # A drill is a temporary task that tests a database's backups by restoring a copy.
         is_drill = spec.session and spec.session.is_drill
         is_database = managed.has_environment and not is_drill and self._store.has_files()
+        # Artifacts are shared for databases (if the cluster stores files) and for applications with uploaded code, which are
+        # those with `downloads`. All nodes must support that, which the cluster's feature level RELEASES_LEVEL shows.
         if self._exchange and self._agent.log.level >= RELEASES_LEVEL and (is_database or request.downloads):
             request = self._with_artifacts(request, task, spec, launch, self._exchange)
         variables = {"PYTHONPATH": self._variables.get("PYTHONPATH", ""), REQUEST_VARIABLE: json.dumps(request._asdict())}
-        if managed.has_environment:  # Its programs start often, and its user may be unable to cache bytecode.
+        if managed.has_environment:
+            # Compile at installation, because a managed workload's programs start often, and its user may be unable to cache
+            # bytecode.
             variables["UV_COMPILE_BYTECODE"] = "1"
         launch = replace(
             launch,
@@ -121,6 +136,7 @@ class CodeStep:
             agent_user=os.geteuid(),
             agent_network=own_network(),
             ticket=exchange.ticket(task),
+            # If a release waits for the task, the task must fail when its environment cannot be stored.
             must_store=_is_awaited(self._machine, task, spec.application),
             variables=variable_versions(spec, launch.environment.get("LOGGOS_COMMIT", "")) if spec.build else {},
             build_variables=spec.build_variables,
@@ -129,12 +145,16 @@ class CodeStep:
         )
 
     def _installer_variables(self) -> dict[str, str]:
+        """Return the node's settings for package indexes, and its PATH, on which the installer finds compilers and Pythons."""
         from loggos.fleet.code.installer import index_settings
 
-        return {**index_settings(self._variables), "PATH": self._variables.get("PATH", os.defpath)}  # for compilers and Pythons
+        return {**index_settings(self._variables), "PATH": self._variables.get("PATH", os.defpath)}
 
     def _with_environment(self, launch: Launch, spec: WorkloadSpec, lock: str) -> Launch:
-        """Return the launch with the Python environment of a lock file. `prepare` also learns which ones are still needed."""
+        """Return the launch with the Python environment of a lock activated.
+
+        `prepare` also gets the locks that any kept specification still needs, so that it can delete the other environments.
+        """
         from loggos.fleet.code.environments import LOCK_CHARS, Environments
 
         needed = {revision.spec.code.lock[:LOCK_CHARS] for revision in self._machine.revisions if revision.spec.code} - {""}
@@ -145,12 +165,15 @@ class CodeStep:
         environment = environments.path(lock)
         pins = spec.code.pinned if spec.code else ()
         pinned = "".join(pin.sha256 for pin in pins if pin.kind == ENVIRONMENT)
-        # An account has a cache of its own. What was installed before an upgrade stays in use, because it needs no index.
+        # An application normally gets an environment of its own. The path without its name is used in two cases. If the agent
+        # cannot write to the cache, tasks run under accounts, each of which already has its own cache. And an environment that an
+        # older Loggos has installed there stays in use, because that needs no package index.
         is_shared = not os.access(self._layout.cache, os.W_OK) or os.path.exists(environment)
         if spec.application and spec.code and (pinned or not is_shared):
             environment = environments.path(lock, spec.application, pinned)
         folders = launch.environment.get("PATH", os.defpath).split(os.pathsep)
-        if spec.application:  # Otherwise a program that its requirements lack would be the node's, with the node's packages.
+        if spec.application:
+            # Hide Loggos's own Python environment. Otherwise a program that the requirements lack would be found there.
             of_node = {os.path.dirname(sys.executable), sysconfig.get_path("scripts")} - set(SYSTEM_PATH.split(os.pathsep))
             folders = [folder for folder in folders if folder not in of_node]
         path = os.pathsep.join([str(environment / "bin"), *folders])
@@ -163,7 +186,10 @@ class CodeStep:
 
 
 async def keep_removing_caches(agent: Agent) -> None:
-    """Remove the caches of applications that are gone. If tasks have accounts, the agent sees none, and they go with those."""
+    """Remove the download caches of applications that were deleted, until cancelled.
+
+    If tasks run under accounts, the agent sees no caches here. Each cache is then removed together with its account.
+    """
     node_cache = Layout(Path(agent.section.directory)).cache
     applications = agent.machine.applications
     kept: set[str] = set()

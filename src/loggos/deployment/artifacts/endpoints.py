@@ -1,4 +1,12 @@
-"""The endpoints with which `apply` uploads a folder or an image, and learns which platforms the nodes have."""
+"""Declares the API endpoints with which `loggos fleet apply` uploads code or an image, and learns the nodes' platforms.
+
+- "code.target" returns the Python version and the platform for which the client must resolve requirements.
+- "code.upload" receives an archive in chunks, and can resume an interrupted upload.
+- "image.targets" returns the platforms for which a workload's container image is needed.
+
+An `Endpoint` has a name, the right that a caller needs, the type of its arguments, and the type of its result. Its `level` is the
+*feature level*, a version number of the cluster's protocol, of the first release of Loggos that serves it.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +19,11 @@ from loggos.fleet.specs.workloads import Image, WorkloadSpec
 from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import FleetRight
 
-ARCHIVE_BYTES_MAX: Final = 8 << 30  # the largest images with GPU libraries have about as much
+ARCHIVE_BYTES_MAX: Final = 8 << 30  # about the size of the largest images with GPU libraries
 
 
 class Chunk(Arguments, frozen=True):
-    """A part of an archive. Without `data`, the call only asks how far the upload is."""
+    """A part of the archive that `sha256` and `size_bytes` describe. Without `data`, the call only asks for the progress."""
 
     sha256: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
     size_bytes: Annotated[int, msgspec.Meta(gt=0, le=ARCHIVE_BYTES_MAX)]
@@ -37,12 +45,14 @@ class ImageHost(msgspec.Struct, frozen=True):
 
 
 class ImageTargets(msgspec.Struct, frozen=True):
-    """The result of "image.targets". `hosts` are the nodes that admit the workload; all have answered if it `is_complete`."""
+    """The result of "image.targets"."""
 
     platform: str  # of the node that responded
-    hosts: dict[int, ImageHost] = {}
-    is_complete: bool = False
-    pulled: list[Image] = []  # only of the workload's own revisions, since a submitter can give any archive any reference
+    hosts: dict[int, ImageHost] = {}  # the nodes that may run the workload, by id
+    is_complete: bool = False  # whether all of those nodes have answered
+    # The images that the cluster already has, so that the client need not pull them again. Only those of the workload's own
+    # earlier versions are listed, because any user who deploys can upload any archive under any image name.
+    pulled: list[Image] = []
 
 
 class UploadProgress(TypedDict):
@@ -53,11 +63,11 @@ class UploadProgress(TypedDict):
 
 
 class CodeTarget(TypedDict):
-    """The result of "code.target": the fields of the agent's `fleet.code.lock.Target`."""
+    """The result of "code.target": the Python version and the platform of the node that responded."""
 
-    python: str
-    machine: str
-    glibc: str
+    python: str  # such as "3.11"
+    machine: str  # such as "x86_64"
+    glibc: str  # such as "2.36", or "" on a system without glibc
 
 
 CODE_TARGET: Final = Endpoint("code.target", FleetRight.DEPLOY, Arguments, CodeTarget, level=5)

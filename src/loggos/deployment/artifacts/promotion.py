@@ -1,8 +1,11 @@
-"""Joins the settings of a fleet file with the artifacts that one of its environments has run (docs/decisions/releases.md).
+"""Computes the workload specifications with which a release is promoted to another environment.
 
-To *promote* a release is to deploy its very code, builds and images to another environment, such as from staging to production.
-Each workload of the target gets the artifacts of its *model*: the source's workload of the same name, or else one that is made
-from the same folder or image.
+A *fleet file* declares an application's workloads, and may have several environments, such as staging and production. A *release*
+is one deployment of an environment. To *promote* a release is to deploy exactly its code, builds and images to another
+environment, with that environment's own settings. The builds are *pinned*: the specification names their stored files.
+
+`source` and `target` are the fleet file as read for the two environments. Each workload of the target gets the artifacts of its
+*model*: the source's workload of the same name, or else one that is made from the same folder or image.
 """
 
 from __future__ import annotations
@@ -37,6 +40,7 @@ def promoted_specs(
         what = f"release {release.number} of {source.application} was not applied from this file ({'; '.join(differences)})"
         advice = f"check out the commit {release.commit.short}" if release.commit else "use the file that it came from"
         raise InputError(f"{source.path}: {what}: {advice}, or apply {source.application} again")
+    # `target.sources` has the folder or image from which each workload is made. Index the release's workloads by that origin.
     models = {target.sources[spec.name]: ran[_own_name(spec)] for spec in target.specs if _own_name(spec) in ran}
     specs: list[WorkloadSpec] = []
     for spec in target.specs:
@@ -55,13 +59,13 @@ def promoted_specs(
 
 
 def _own_name(spec: WorkloadSpec) -> str:
-    """Return a workload's name without that of its application."""
+    """Return NAME for a workload that is called APPLICATION.NAME. That part is the same in all environments."""
     return spec.name.partition(".")[2]
 
 
 def _differences(source: FleetFile, ran: Mapping[str, WorkloadSpec]) -> Iterator[str]:
     """Yield how the fleet file differs from the workloads that the release `ran`, in what their code relies on."""
-    written = {_own_name(spec): spec for spec in source.specs if is_released(spec)}
+    written = {_own_name(spec): spec for spec in source.specs if is_released(spec)}  # Releases include no databases.
     for name in sorted(written.keys() | ran.keys()):
         if name not in written or name not in ran:
             yield f"only the {'release' if name in ran else 'file'} has {name}"
@@ -70,13 +74,15 @@ def _differences(source: FleetFile, ran: Mapping[str, WorkloadSpec]) -> Iterator
 
 
 def _with_artifact(spec: WorkloadSpec, model: WorkloadSpec | None, target: FleetFile, source: str) -> WorkloadSpec:
-    """Return a specification with the code or image of its model. Raises InputError if that has none to promote."""
+    """Return `spec` with the code or image of its model. Raises InputError if there is no model, or it has nothing to promote."""
     is_folder = target.sources[spec.name].folder is not None
     if model is None or (model.code if is_folder else model.image) is None:
         what = f"no workload of {source} runs this {'folder with these requirements' if is_folder else 'image'}"
         raise target.error(spec.name, "", f"{what}, so there is nothing to promote: run it there too, or use apply")
     if model.code and model.build and all(pin.kind != BUILD for pin in model.code.pinned):
         raise target.error(spec.name, "", f"{model.name} has never run, so it has no build to promote: start it once")
+    # `image_port` is the port in the container to which the workload's port is mapped, or 0 for no mapping. Unless the file sets
+    # it, take the model's.
     if model.image and spec.kind is model.kind and "image_port" not in target.sections[spec.name]:
         spec = replace(spec, image_port=0 if spec.port == model.image_port else model.image_port)
     return replace(spec, code=model.code, image=model.image, build=model.build, build_variables=model.build_variables)

@@ -1,8 +1,13 @@
-"""Puts together the fleet file of a project, from what it declares or else from its code.
+"""The top level of `loggos init`: puts together a project's *fleet file*, the TOML file that tells Loggos how to run it.
 
-`draft_fleet_file` fills a `Draft` step by step: the application, its build, its processes, its variables and databases, and its
-frontend. Each step also records its guesses and warnings for the user. `root` is the whole repository, and `project` is the
-folder in it that has the server. A *process type* is a name such as `web`, `worker` or `release`, as in a Procfile.
+The commands come from what the project declares for other platforms (a Procfile, fly.toml, Compose or a Dockerfile), or else are
+guessed from its code. `draft_fleet_file` fills a `Draft` step by step: the application, its build, its processes, its variables
+and databases, and its frontend. Each step also records its guesses and warnings for the user. `draft.put` takes a table, a key, a
+value and a comment for the file.
+
+`root` is the whole repository, and `project` is the folder in it that has the server. `project.mentions` returns the first source
+file that matches a pattern, or "". A *process type* is a name such as `web`, `worker` or `release`, as in a Procfile; `release`
+runs once before each deployment. A project runs from its uploaded folder if possible, and otherwise as a Docker image.
 """
 
 from __future__ import annotations
@@ -37,14 +42,20 @@ _LARGE_PACKAGES: Final = {
     "2GiB": ("torch", "tensorflow", "transformers", "sentence-transformers", "spacy"),
     "1GiB": ("streamlit", "gradio", "dash", "panel", "pandas", "langchain", "wagtail", "next", "nuxt", "@strapi/strapi"),
 }
+# Code that creates a Socket.IO server, in Python or Go.
 _SOCKET_IO: Final = r"\b(SocketIO|socketio\.(Async|New)?Server)\("
+# Python code that keeps its WebSocket clients in one process: Socket.IO, Flask-Sock, Starlette, FastAPI or Django Channels.
 _SOCKETS_IN_MEMORY: Final = r"\b(SocketIO|Sock|socketio\.(Async)?Server|WebSocketRoute)\(|^ *@\w+\.websocket\(|InMemoryChannel"
+# The names and commands of processes that schedule periodic jobs. Two of them at once would run each job twice.
 _SCHEDULER_NAME: Final = re.compile(r"(?<!heart)beat|clock|scheduler|cron")
 _SCHEDULER_COMMAND: Final = re.compile(r"\bcelery\b.* (beat|--beat|-B)\b|\brqscheduler\b")
 
 
 def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
-    """Return a valid fleet file for a folder. Raises InputError if the project cannot be read, or has nothing to run."""
+    """Return the draft of a valid fleet file for a folder, with an application `name` and a public `host` name.
+
+    Both have defaults. Raises InputError if the project cannot be read, or has nothing to run.
+    """
     name = name or _default_name(folder)
     root = Project(folder)
     project = layout.find_server(folder)
@@ -69,6 +80,7 @@ def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
     fly.add_operations(draft, project)
     declared.report()
     draft.warnings = list(dict.fromkeys(draft.warnings))
+    # Without `commands`, the project runs as an image, which already contains any frontend.
     frontend = layout.find_frontend(draft, root, project) if commands else None
     is_in_workspace = frontend is None and project.language == "node" and node.is_workspace(root)
     is_alone = frontend is None and not is_in_workspace  # so only the server's folder is uploaded
@@ -94,6 +106,7 @@ def _default_name(folder: Path) -> str:
 
 
 def _memory(project: Project) -> str:
+    """Return the memory for each replica, which is larger if the project uses one of _LARGE_PACKAGES."""
     for size, names in _LARGE_PACKAGES.items():
         if project.requires(*names) or project.mentions(rf"^import ({'|'.join(names)})\b"):
             return size
@@ -104,7 +117,8 @@ def _add_variables(draft: Draft, root: Project, project: Project) -> None:
     """Provide what the code reads from its environment: databases, buckets, settings and secrets."""
     variables = read_variables(project)
     examples = read_examples(root, *EXAMPLE_FILES) | read_examples(project, *EXAMPLE_FILES)
-    if project.language != "python":  # Their libraries for settings hide many names from a search.
+    if project.language != "python":
+        # The settings libraries of Node.js and Go hide many reads, so also take each example's name that occurs in the code.
         variables = {name: Variable(name, "") for name in examples if project.mentions(rf"\b{name}\b")} | variables
     if project.language == "node":
         layout.add_public_variables(draft, project, has_server=False)
@@ -119,6 +133,7 @@ def _add_variables(draft: Draft, root: Project, project: Project) -> None:
 
 
 def _warn_of_dotenv(draft: Draft, owner: Project) -> None:
+    """Tell the user how to import the .env file in the folder `owner`, and which of its variables would hide a database's."""
     command = f"loggos secret import {shlex.quote(str(owner.folder / '.env'))} --app {draft.name}"
     draft.warnings.append(f".env is not uploaded. If its values are meant for this cluster, run `{command}`.")
     if clashing := ", ".join(sorted(draft.provided & read_examples(owner, ".env").keys())):
@@ -165,13 +180,17 @@ def _warn_of_python(draft: Draft, project: Project) -> None:
 
 
 class _LastWheel(NamedTuple):
+    """The highest version Python 3.`minor` for which a package has a wheel."""
+
     minor: int  # of Python 3
     package: str
 
 
 def _last_wheels(lock: Path) -> _LastWheel | None:
-    """Return the last minor version of Python for which all packages with Linux wheels have one, and the package that ends it."""
+    """Return the package in a lock file whose wheels end at the lowest version of Python, or None if no package is limited."""
+    # From each file name of a Linux or pure wheel, take the package, the N of its tag cp3N (or ""), and its ABI tag.
     wheels = re.findall(r"\b([\w.]+)-\d[\w.!+]*-(?:cp3(\d+)|[\w.]+)-(\w+)-(?:manylinux|any)", optional_text(lock).lower())
+    # A wheel with the ABI abi3 or none also works on later Pythons, and those do not need a backport.
     portable = {name for name, _, interface in wheels if interface in ("abi3", "none") or name.startswith("backports")}
     minors = sorted((int(minor), name) for name, minor, _ in wheels if minor and name not in portable)
     last = {name: minor for minor, name in minors}
@@ -217,14 +236,14 @@ def _add_build(draft: Draft, root: Project, project: Project, declared: Declared
 
 
 def _python_commands(draft: Draft, project: Project, declared: dict[str, str]) -> dict[str, str]:
-    """Return the declared commands with those that seem to be missing. A Procfile can lack only the migrations."""
+    """Return the declared commands plus guessed ones. A Procfile is taken as complete, except that migrations may be added."""
     if declared and project.has("Procfile"):
         return declared | frameworks.missing_migrations(draft, project, declared)
     return frameworks.guess_processes(draft, project, declared)
 
 
 def _warn_of_templates(draft: Draft, project: Project) -> None:
-    """Name each file of settings of which the project has only an example."""
+    """Warn of each settings file that the code reads, but of which the project has only an example, such as config.example.py."""
     for path in project.named(r"[\w.-]*(config|settings|secrets|conf)[\w.-]*"):
         target = re.sub(r"[._-](example|sample|template|dist|default)(?=(\.\w+)?$)", "", path)
         name = os.path.basename(target)
@@ -279,13 +298,15 @@ def _image_steps(draft: Draft, project: Project) -> list[str]:
 
 
 def _add_process(draft: Draft, project: Project, name: str, written: str, file: str) -> None:
-    """Add a process that `file` declares, or that is guessed if that is ""."""
+    """Add the process `name` with the command `written`. `file` is the file that declares it, or "" if the command is a guess."""
     command = adapted(draft, project, written)
+    # `bound` is the command with Loggos's host and port, or None if it starts no known server.
     bound = bound_to_port(command) if name == WEB else None
     command = bound or command
     if project.has(".profile"):
         command = f"source .profile; {command}"
-    if re.search(r"(^|[;&] *)source |\[\[ |<\(|&>", command):  # Heroku's shell is bash.
+    # Heroku runs commands in bash, and Loggos in sh. So wrap a command that uses `source`, `[[`, `<(` or `&>`.
+    if re.search(r"(^|[;&] *)source |\[\[ |<\(|&>", command):
         command = f"bash -c {shlex.quote(command)}"
     if command != written:
         purpose = "to listen on $LOGGOS_HOST and $PORT" if bound else "to the fleet: compare it with yours"
@@ -303,6 +324,7 @@ def _add_process(draft: Draft, project: Project, name: str, written: str, file: 
     if is_scheduler:
         draft.put(table, "singleton", True, "never two at once, not even during a release")
         draft.guesses.append(f"{name} schedules jobs, so it is a singleton.")
+    # Celery's `worker --beat` both schedules jobs and runs them.
     if not is_scheduler or " worker" in command:
         draft.put(table, "stop_timeout", "10m", "make this longer than any job")
         draft.guesses.append(f"{name} runs jobs, so it gets 10 minutes to finish them when it is replaced.")
@@ -351,7 +373,10 @@ def _add_workers(draft: Draft, project: Project, command: str) -> None:
 
 
 def _add_dyno(draft: Draft, project: Project) -> None:
-    """Set $DYNO for code that takes it as the sign of production, which usually turns on a redirect to HTTPS."""
+    """Set Heroku's $DYNO if the code reads it as the sign of production.
+
+    That usually turns on a redirect to HTTPS, so a site on localhost only gets a warning.
+    """
     for path, _ in project.search(r"""["']DYNO["']"""):
         if draft.is_local:
             draft.warnings.append(f"{path} detects Heroku by $DYNO, which is not set for a local host. Set it for production.")

@@ -1,11 +1,12 @@
-"""Takes the commands from what a project declares, and says of each declared process what has become of it.
+"""Chooses which of the processes that a project declares for other platforms Loggos will run, and reports on each.
 
-The first to declare a process wins: the Procfile, fly.toml, Compose, the Dockerfile. A Procfile or a fly.toml with processes is
-taken as complete, because Compose usually describes a developer's machine.
+This is a step of `loggos init`, which fills a `Draft` of the project's *fleet file*, the TOML file that tells Loggos what to run.
+The first file to declare a process wins: the Procfile, fly.toml, Compose, the Dockerfile. A Procfile or a fly.toml with processes
+is taken as complete, because Compose usually describes a developer's machine.
 
-A process is *taken* if the fleet file runs it, and is otherwise *left out* with a reason. A *stage* is an image that the
-project's Dockerfile builds (dockerfile.py). The commands that are written for one are translated, so that they run from the
-project's folder.
+A process is *taken* if the fleet file runs it, and is otherwise *left out* with a reason. Its *origin* is a phrase that says
+where it is declared. A *stage* is an image that the project's Dockerfile builds. Commands that are written for a stage are
+translated, so that they run from the project's uploaded folder without Docker. `use_image` is the fallback if none can run so.
 """
 
 from __future__ import annotations
@@ -27,13 +28,14 @@ from loggos.deployment.init.variables import read_variables
 from loggos.fleet.rules.secret_variables import variable_problem
 from loggos.fleet.specs.workloads import RELEASE
 
-PACKAGES_NAMED: Final = 12  # in one sentence
-FILES_NAMED: Final = 6  # in one sentence
+PACKAGES_NAMED: Final = 12  # the most system packages that one message lists
+FILES_NAMED: Final = 6  # the most unread files that one message lists
 _ADD_VOLUME: Final = 'add volumes = ["data"], and have the program keep those files in $LOGGOS_VOLUME_DATA'
-_MAIN: Final = "main"  # the name of an image's command that seems to be no server
-# What takes the place of another's image in a Compose file: the start of a table, or "" for the proxy.
+_MAIN: Final = "main"  # the process name for an image's command that does not seem to be a server
+# For third-party images in a Compose file, by a pattern of their names: the prefix of the fleet file's table that replaces them,
+# or "" if Loggos's own HTTP proxy replaces them.
 _REPLACEMENTS: Final = {"postgres|postgis|pgvector": "postgres.", "redis|valkey": "redis.", "nginx|caddy|traefik|haproxy": ""}
-_READ_BY_FRAMEWORKS: Final = ("DJANGO_SETTINGS_MODULE", "FLASK_APP")
+_READ_BY_FRAMEWORKS: Final = ("DJANGO_SETTINGS_MODULE", "FLASK_APP")  # These matter even if the project's code never names them.
 
 
 class Declared:
@@ -48,6 +50,7 @@ class Declared:
         self._processes += fly.fly_processes(project if project.has(fly.FILE) else root, self._stage)
         self._processes += compose_processes(draft, root, project)
         if self._stage is not None and (self._stage.command or self._stage.entrypoint):
+            # The Dockerfile's own command is a further process, unless fly.toml or Compose already declares the same one.
             of_image = self._process_of_image(self._stage)
             containers = [(process.stage.file, process.command) for process in self._processes if process.stage]
             if (of_image.file, of_image.command) not in containers:
@@ -85,7 +88,7 @@ class Declared:
         return commands
 
     def add_variables(self) -> None:
-        """Add the variables of fly.toml, and those of the Dockerfile that the code reads and that name nothing of the image."""
+        """Add the variables of fly.toml, and those of the Dockerfile that the code reads and that also hold outside the image."""
         fly.add_variables(self._draft, self._project)
         if self._stage is None or self._project.has("Procfile") or not self._stage.variables:
             return
@@ -95,7 +98,7 @@ class Declared:
                 self._draft.add_variable(name, value, f"from {self._stage.file}")
 
     def report(self) -> None:
-        """Give each process its line, once the draft has its tables."""
+        """Record in the draft what has become of each declared process. Call this after all tables have been added."""
         draft = self._draft
         for name, process in self._taken.items():
             place = "the release command" if name == RELEASE else f"[service.{name}]"
@@ -124,6 +127,7 @@ class Declared:
         return self._taken[name].file if name in self._taken else ""
 
     def _process_of_image(self, stage: Stage) -> Process:
+        """Return the process for a stage's own command. It is `web` if the image or the code shows signs of a server."""
         command = _with_entrypoint(stage.command, stage)
         is_server = stage.ports or bound_to_port(command) is not None or self._project.mentions(SERVES)
         return Process(WEB if is_server else _MAIN, f"The command of the {stage.file}", stage.file, stage.command, stage)
@@ -141,7 +145,10 @@ class Declared:
                 self._reasons[process.origin] = str(error)
 
     def _command_of(self, process: Process, complete_file: str) -> str:
-        """Return the command with which a process runs from the folder. Raises UntranslatableError if it is left out."""
+        """Return the command with which a process runs from the folder. Raises UntranslatableError if it is left out.
+
+        `complete_file` is the Procfile or fly.toml that is taken to list all processes, or "" if there is none.
+        """
         if process.reason:
             raise UntranslatableError(process.reason)
         if process.name in self._taken:
@@ -161,10 +168,12 @@ class Declared:
         for port in stage.ports:
             if re.search(rf"(?<![\w.]){port}(?![\w.])", command):
                 return re.sub(rf"(?<![\w.]){port}(?![\w.])", "$PORT", command)
+        # The command names no exposed port, so pass $PORT to its last step, which starts the server.
         steps, joint, last = command.rpartition("&& ")
         return command if "$PORT" in command else steps + joint + listening(self._draft, self._project, last)
 
     def _warn_of_data_folders(self) -> None:
+        """Warn of each folder that the web process has on a Docker volume, unless the draft gives that process a volume too."""
         draft = self._draft
         if draft.get(f"service.{WEB}", "volumes"):
             return
@@ -209,13 +218,13 @@ class Declared:
 
 
 def warn_of_script(draft: Draft, path: str) -> None:
-    """Name a script that prepares a container's start."""
+    """Warn that a script which prepares the container's start is not run."""
     advice = "Add its variables to `env`, and its steps to `build` or `release`, or to `command` if they prepare a volume"
     draft.warnings.append(f"{path} is not run. {advice}.")
 
 
 def _is_portable(name: str, value: str) -> bool:
-    """Return whether a variable of an image also holds outside it, and may stand in a fleet file."""
+    """Return whether an image's variable can be copied: it is a plain word, and is not about addresses, secrets or debugging."""
     return bool(re.fullmatch(r"[\w.,:-]+", value)) and not re.search("PORT|HOST|SECRET|KEY|PASS|DEBUG", name)
 
 
@@ -230,7 +239,10 @@ def _with_values(command: str, variables: dict[str, str]) -> str:
 
 
 def _with_entrypoint(command: str, stage: Stage) -> str:
-    """Return the whole command of a container. A script before it usually ends by running that, so it is left out."""
+    """Return a container's command with its entry point in front.
+
+    An entry point that is a shell script is left out, because such a script usually ends by running the command.
+    """
     if command and (script_of(stage.entrypoint, stage) or stage.entrypoint.endswith((".sh", "entrypoint"))):
         return command
     return f"{stage.entrypoint} {command}".strip()

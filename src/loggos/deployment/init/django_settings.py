@@ -1,7 +1,8 @@
-"""Writes a module of Django settings that imports the project's own, and adds what those lack in the fleet.
+"""Writes a module of Django settings that imports the project's own, and adds what those lack to run under Loggos.
 
-Other steps of `loggos init` collect pieces of code through `extend`. At the end, `write` puts them into one module, and points
-$DJANGO_SETTINGS_MODULE at it. So no file of the project is changed.
+`loggos init` fills a `Draft` of the project's deployment file, fleet.toml. Its steps collect pieces of Python code through
+`extend`. At the end, `write` puts them into one module, and points $DJANGO_SETTINGS_MODULE at it. So no existing file of the
+project is changed.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ _HEAD: Final = '''\
 
 {imports}from {module} import *  # noqa: F403
 '''
+# The following constants are pieces of code for that module. WhiteNoise must come right after Django's SecurityMiddleware.
 _WHITENOISE: Final = """
 MIDDLEWARE = list(globals().get("MIDDLEWARE", ()))
 MIDDLEWARE.insert(
@@ -43,7 +45,11 @@ DATABASES["default"] = {
 
 
 def extend(draft: Draft, project: Project, code: str, reason: str) -> bool:
-    """Add code to settings that import the project's, and return whether those can take their place."""
+    """Add `code` to the generated settings, and return True. Return False if the project's settings cannot be replaced.
+
+    `reason` says what the code does, as a phrase that follows "it". The project must have a manage.py, one known module of
+    settings, and a file of requirements.
+    """
     module = _settings_module(draft, project) if manage_path(project) else ""
     if not re.fullmatch(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*", module) or not application_source(project.folder.resolve()):
         return False
@@ -52,7 +58,7 @@ def extend(draft: Draft, project: Project, code: str, reason: str) -> bool:
 
 
 def serve_static_files(draft: Draft, project: Project) -> None:
-    """Add WhiteNoise, if nothing serves the files."""
+    """Add WhiteNoise, if the project has a web server and static files, and nothing serves those files."""
     is_served = project.mentions(r"(?i)whitenoise|storages\.backends|_heroku\.settings\(|servestatic|dj_static")
     if is_served or not project.mentions(r"django\.contrib\.staticfiles") or not draft.get(f"service.{WEB}", "command"):
         return
@@ -66,7 +72,7 @@ def serve_static_files(draft: Draft, project: Project) -> None:
 
 
 def write(draft: Draft, project: Project) -> None:
-    """Write what was added, and let all workloads use it."""
+    """Add the generated module to the draft's files, and let all workloads use it. An existing module is never overwritten."""
     if not draft.django_settings:
         return
     module = _settings_module(draft, project)
@@ -82,7 +88,8 @@ def write(draft: Draft, project: Project) -> None:
 
 
 def _settings_module(draft: Draft, project: Project) -> str:
-    """Return the server's settings, or "" if another module cannot take their place."""
+    """Return the name of the module with the project's settings, or "" if it is ambiguous or cannot be replaced."""
+    # The variable has no effect if the code overwrites it, and django-configurations keeps its settings in classes.
     is_fixed = project.mentions(rf"""{_VARIABLE}["']\] *=[^=]|^(from|import) configurations\b""")
     if is_fixed or re.search(f"{_VARIABLE}=|--settings", project.texts("Procfile", ".profile")):
         return ""
@@ -93,7 +100,8 @@ def _settings_module(draft: Draft, project: Project) -> str:
 
 
 def default_settings(project: Project) -> list[tuple[str, bool]]:
-    """Return the settings that each entry point takes by default, and whether that is the server's."""
+    """Return a pair for each default module of settings in the code: its name, and whether a WSGI or ASGI file names it."""
+    # Match `setdefault("DJANGO_SETTINGS_MODULE", "NAME")`, or `settings_module = ... if ... else "NAME"`.
     defaults = project.search(
         rf"""(?:setdefault\(\s*["']{_VARIABLE}["'],\s*|settings\w* *=.* else (?=.*settings))["']([\w.]+)["']"""
     )

@@ -1,7 +1,9 @@
-"""Reads the services of a Compose file (the Compose Specification), and turns each into a `Process`.
+"""Reads the services of a Docker Compose file, and turns each into a `Process` that Loggos might run.
 
-Of the services that the project builds, one server becomes `web`, one that only migrates becomes the release command, and those
-that keep running become workers. A *stage* is the image that the project's Dockerfile builds for a service (dockerfile.py).
+This is a step of `loggos init`, which fills a `Draft` of the project's deployment file. Of the services that the project builds,
+one server becomes `web`, one that only migrates becomes the *release* command, which runs once before each deployment, and those
+that keep running become workers. A *stage* is the image that the project's Dockerfile builds for a service. `root` is the
+repository, and `project` is the folder in it that has the server.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ class _Loader(yaml.SafeLoader):  # type: ignore[misc]  # PyYAML has no types
 
 
 def _tagged_value(loader: _Loader, tag: str, node: yaml.Node) -> object:
+    """Return the value of a YAML node with a tag: "" for !reset, and otherwise the value as if it had no tag."""
     if tag == "reset":
         return ""
     if isinstance(node, yaml.SequenceNode):
@@ -45,8 +48,11 @@ _Loader.add_multi_constructor("!", _tagged_value)
 
 
 def compose_processes(draft: Draft, root: Project, project: Project) -> Iterator[Process]:
-    """Yield a process for each service. A file for production changes those of the usual file."""
-    owner = next((part for part in (project, root) if compose_files(part)), None)
+    """Yield a process for each service. One that should not run has a `reason`, or the third-party `image` that it runs.
+
+    The keys in a Compose file for production override those in the usual file.
+    """
+    owner = next((part for part in (project, root) if compose_files(part)), None)  # the folder with the Compose file
     if owner is None:
         return
     services: dict[str, Service] = {}
@@ -67,6 +73,7 @@ def compose_processes(draft: Draft, root: Project, project: Project) -> Iterator
             image = str(service.get("image") or "that another file describes")
             yield Process(name, origin, files[-1], image=image, data_folders=_data_folders(service))
             continue
+        # `role` is the name that the process gets in Loggos.
         role = re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")
         reason = reasons[name]
         if name == web:
@@ -87,6 +94,7 @@ def compose_files(project: Project) -> list[str]:
 
 
 def _read_services(draft: Draft, project: Project, file: str) -> dict[str, Service]:
+    """Return the services of a Compose file by name. A file that is not valid YAML gives a warning and no services."""
     try:
         content = yaml.load(project.text(file), _Loader)
     except (yaml.YAMLError, RecursionError, ValueError) as error:
@@ -111,7 +119,7 @@ def _builder_of(service: Service, services: dict[str, Service]) -> Service | Non
 
 
 def _stage_of(project: Project, service: Service, services: dict[str, Service]) -> Stage | None:
-    """Return the image that the project builds for a service. Another service may build it, under the same name."""
+    """Return the image that the project builds for a service, with the service's overrides, or None for a third-party image."""
     builder = _builder_of(service, services)
     if builder is None:
         return None
@@ -124,11 +132,12 @@ def _stage_of(project: Project, service: Service, services: dict[str, Service]) 
     stage = stage or Stage(file, project.folder / context)
     stage.variables |= _variables_of(service)
     stage.workdir = _scalar(service.get("working_dir")) or stage.workdir
-    for volume in map(_scalar, _listed(service.get("volumes"))):  # A folder of the project may take the place of a copy.
+    # A bind mount of one of the project's folders puts files into the container, so treat it like a COPY.
+    for volume in map(_scalar, _listed(service.get("volumes"))):
         source, _, target = volume.partition(":")
         if source.startswith(".") and not source.startswith("..") and target.startswith("/") and context == ".":
             stage.copies.append((posixpath.normpath(source), posixpath.normpath(target.partition(":")[0])))
-    if "entrypoint" in service:  # which also drops the image's command
+    if "entrypoint" in service:  # In Compose, overriding the entry point also drops the image's command.
         stage.entrypoint = _shell_text(service["entrypoint"])
         stage.command = ""
     return stage
@@ -141,6 +150,7 @@ def _command_of(service: Service, stage: Stage) -> str:
 def _shell_text(value: object) -> str:
     """Return a command, which is a text or a list, as text for a shell. Compose replaces variables in both, and $$ by $."""
     text = shell_text(list(map(_interpolated, value)) if isinstance(value, list) else _interpolated(value))
+    # Joining a list has put a word such as $PORT in single quotes. Double quotes let the shell expand it.
     return re.sub(r"'(\$\{?\w+\}?)'", r'"\1"', text).replace("$$", "$")
 
 
@@ -150,6 +160,7 @@ def _interpolated(value: object) -> str:
 
 
 def _variables_of(service: Service) -> dict[str, str]:
+    """Return a service's `environment`, which is either a mapping or a list of NAME=VALUE."""
     written = service.get("environment")
     if isinstance(written, dict):
         return {str(name): _interpolated(value) for name, value in written.items()}
@@ -158,6 +169,7 @@ def _variables_of(service: Service) -> dict[str, str]:
 
 
 def _reason_to_leave_out(name: str, service: Service, command: str, active_profiles: list[str]) -> str:
+    """Return why a service should not run, because its profile is inactive or it runs tests, or else ""."""
     profiles = list(map(_scalar, _listed(service.get("profiles"))))
     if profiles and not set(profiles) & set(active_profiles):
         return f"Compose starts it only with the profile {profiles[0]}"
@@ -183,7 +195,7 @@ def _is_server(service: Service, command: str) -> bool:
 
 
 def _runs_once(name: str, service: Service, services: dict[str, Service]) -> bool:
-    """Return whether a service ends by itself: others await that, or it only migrates."""
+    """Return whether a service ends by itself: another awaits its completion, it is never restarted, or its name is "migrat…"."""
     dependencies = (other["depends_on"] for other in services.values() if isinstance(other.get("depends_on"), dict))
     conditions = (by_name[name].get("condition") for by_name in dependencies if isinstance(by_name.get(name), dict))
     is_awaited = "service_completed_successfully" in conditions

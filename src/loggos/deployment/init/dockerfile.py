@@ -1,4 +1,8 @@
-"""Reads what a Dockerfile says about running its image (docs.docker.com/reference/dockerfile)."""
+"""Reads what a Dockerfile says about running its image (docs.docker.com/reference/dockerfile).
+
+`loggos init` uses this to find a project's command, ports and variables, and to map paths in the image back to the project's
+files, so that the project can run without Docker. Nothing is built or run. A *stage* is the image that one FROM begins.
+"""
 
 from __future__ import annotations
 
@@ -18,29 +22,32 @@ from loggos.deployment.init.project import Project
 
 # $NAME, or ${NAME} with an optional default.
 _VARIABLE: Final = re.compile(r"\$(?:(\w+)|\{(\w+)(?::?-([^{}]*))?\})")
+# The start of a here-document, such as <<EOF. The group is its end mark.
 _HERE_DOCUMENT: Final = re.compile(r"""(?<!<)<<-?["']?([A-Za-z_]\w*)""")
+# A command that installs system packages. The group has its arguments.
 _INSTALLS: Final = re.compile(r"\b(?:apt-get|apt|apk|dnf|yum)(?: +-\S+)* +(?:install|add)\b([^;&|]*)")
-VALUE_CHARS_MAX: Final = 4_096  # of a variable after its references are replaced, which could otherwise double it in each line
+# The longest text after references are replaced. Without a limit, each line could double the length of a variable.
+VALUE_CHARS_MAX: Final = 4_096
 
 
 @dataclass(slots=True)
 class Stage:
     """The image that one FROM begins. `entrypoint` and `command` are text for a shell."""
 
-    file: str
+    file: str  # the path of the Dockerfile
     context: Path  # the folder from which it copies
     workdir: str = "/"
     entrypoint: str = ""
     command: str = ""
-    is_command_inherited: bool = False  # from an earlier stage, so that an ENTRYPOINT resets it
-    ignores_command: bool = False  # as an ENTRYPOINT in the shell form does
+    is_command_inherited: bool = False  # The command comes from an earlier stage, so an ENTRYPOINT resets it.
+    ignores_command: bool = False  # The ENTRYPOINT is in the shell form, with which Docker ignores CMD.
     variables: dict[str, str] = field(default_factory=dict)
     copies: list[tuple[str, str]] = field(default_factory=list)  # a path in the context, and where it is in the image
     ports: list[str] = field(default_factory=list)
     packages: list[str] = field(default_factory=list)  # of the operating system
 
     def source_of(self, path: str) -> Path | None:
-        """Return the file or folder of the project that is copied to a path of the image."""
+        """Return the file or folder of the project that is copied to a path of the image, or None. The last COPY wins."""
         path = posixpath.normpath(posixpath.join(self.workdir, path))
         for source, target in reversed(self.copies):
             in_folder = posixpath.join(target, posixpath.basename(source))
@@ -62,7 +69,10 @@ class Stage:
 
 
 def read_dockerfile(project: Project, file: str = "Dockerfile", target: str = "", context: str = ".") -> Stage | None:
-    """Return the stage `target`, or else the last. It is None if the file is missing, or has no such stage."""
+    """Return the stage `target`, or else the last. It is None if the file is missing, or has no such stage.
+
+    `file` and the build `context` are relative to the project's folder.
+    """
     stages: dict[str, Stage] = {}
     arguments: dict[str, str] = {}
     stage = None
@@ -142,7 +152,10 @@ def _copy(stage: Stage, text: str, stages: dict[str, Stage]) -> None:
 
 
 def shell_text(command: str | list[str]) -> str:
-    """Return a command of either form as text for a shell, without a shell or an init program at its start."""
+    """Return a command, given as text or as a list of words, as one line for a shell.
+
+    A leading `sh -c`, `bash -c`, tini or dumb-init is removed.
+    """
     if isinstance(command, str):
         with suppress(ValueError):
             if re.match(r"\s*(\S*/)?(ba)?sh +-\w*c ", command):
@@ -151,12 +164,13 @@ def shell_text(command: str | list[str]) -> str:
     if command and posixpath.basename(command[0]) in ("tini", "dumb-init"):
         return shell_text(command[command.index("--") + 1 :] if "--" in command else command[1:])
     if len(command) == 3 and posixpath.basename(command[0]) in ("sh", "bash") and re.fullmatch(r"-\w*c", command[1]):
+        # Join the script's lines: a break before or after `&&`, or after a backslash, becomes a space, and any other becomes ";".
         return re.sub(r"\s*\\?\n\s*(?=&&)|(?<=&&)\s*\\?\n\s*|\s*\\\n\s*", " ", command[2].strip()).replace("\n", "; ")
     return shlex.join(command)
 
 
 def _json_list(text: str) -> list[str]:
-    """Return the words of an instruction in the exec form, or none if it is in the shell form."""
+    """Return the words of an instruction in the exec form, which is a JSON list, or [] if it is in the shell form."""
     with suppress(ValueError, RecursionError):
         words = json.loads(text)
         if isinstance(words, list):
@@ -165,7 +179,7 @@ def _json_list(text: str) -> list[str]:
 
 
 def _assignments(text: str, values: dict[str, str]) -> dict[str, str]:
-    """Return the variables of an ENV or an ARG, also in the earlier form without "="."""
+    """Return the variables of an ENV or an ARG, in the form `NAME=VALUE ...` or in the legacy form `NAME VALUE`."""
     name, _, rest = text.partition(" ")
     if rest and "=" not in name:
         return {name: _expanded(rest.strip().strip('"'), values)}
@@ -177,7 +191,7 @@ def _assignments(text: str, values: dict[str, str]) -> dict[str, str]:
 
 
 def _expanded(text: str, values: dict[str, str]) -> str:
-    """Replace the references whose values are known."""
+    """Return a text with each $NAME replaced by its entry in `values`, or by its default. Unknown references stay as they are."""
 
     def value(reference: re.Match[str]) -> str:
         plain_name, braced_name, default = reference.groups()

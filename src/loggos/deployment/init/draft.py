@@ -1,4 +1,10 @@
-"""A fleet file that is being put together, with what its user should know about it."""
+"""The `Draft` that the steps of `loggos init` fill in, and its rendering as TOML.
+
+The draft becomes a *fleet file*, which tells Loggos how to run a project, and which `loggos fleet apply` deploys. Its table
+[application] has the build and release commands, [defaults] and [defaults.env] apply to all workloads, and each [service.NAME] is
+one process. The key `uses` connects workloads to a database, which then sets their variables for it. The draft also collects the
+notes that are shown to the user.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +16,9 @@ from typing import Final
 
 Value = str | int | bool | list[str]
 WEB: Final = "web"  # the process type that gets requests
-PROXY_PORT: Final = 8000  # by default
+PROXY_PORT: Final = 8000  # the default port of Loggos's HTTP proxy, through which browsers reach the site
 _COMMENT_COLUMNS: Final = 120
+# A command with `;`, `||` or a `cd` outside parentheses would affect the commands that are joined to it by `&&`.
 _NEEDS_SUBSHELL: Final = re.compile(r";|\|\||(?<!\()\bcd ")
 _HEAD: Final = (
     "# Deploy this folder with `loggos fleet apply`. Loggos's docs/reference/fleet-file.md lists all keys.\n"
@@ -21,21 +28,23 @@ _HEAD: Final = (
 
 @dataclass(slots=True)
 class Draft:
-    """The tables by header, each with its values and their comments by key."""
+    """An unfinished fleet file for the application `name`, whose site has the host name `host`."""
 
     name: str
     host: str
+    # Maps a table's header and a key to the value and its comment.
     tables: dict[str, dict[str, tuple[Value, str]]] = field(default_factory=dict)
-    read: list[str] = field(default_factory=list)  # what the project declares, and the file has
-    left_out: list[str] = field(default_factory=list)  # what it declares, and the file lacks, with the reason
-    guesses: list[str] = field(default_factory=list)
+    read: list[str] = field(default_factory=list)  # a sentence for each process that the project declares and the fleet file runs
+    left_out: list[str] = field(default_factory=list)  # a sentence for each declared thing that the file lacks, with the reason
+    guesses: list[str] = field(default_factory=list)  # a sentence for each guess, for the user to check
     warnings: list[str] = field(default_factory=list)  # what the project has or needs, and the file does not cover
     steps: list[str] = field(default_factory=list)  # the commands to run before `apply`
     files: dict[str, str] = field(default_factory=dict)  # the text of other files to write, by name
     remarks: dict[str, str] = field(default_factory=dict)  # a comment for each table, by header
     provided: set[str] = field(default_factory=set)  # the variables that `uses` sets
-    django_settings: dict[str, str] = field(default_factory=dict)  # code to add to the project's, with what it does
-    open_variables: list[str] = field(default_factory=list)  # that the project may need, and whose values are unknown
+    # maps code to add to Django's settings to a phrase on what it does
+    django_settings: dict[str, str] = field(default_factory=dict)
+    open_variables: list[str] = field(default_factory=list)  # variables that the project may need, and whose values are unknown
 
     @property
     def is_local(self) -> bool:
@@ -53,7 +62,7 @@ class Draft:
         self.remarks[table] = comment
 
     def need(self, program: str, file: str) -> None:
-        """Tell the user that the nodes need a program."""
+        """Tell the user that every node needs `program` installed, because of the project's `file`."""
         self.guesses.append(f"{file} needs {program} on every node.")
         self.remarks["application"] = f"{self.remarks.get('application', '')} Every node needs {program}."
 
@@ -77,7 +86,7 @@ class Draft:
             self.tables.setdefault("defaults.env", {}).setdefault(name, (value, comment))
 
     def add_secret(self, name: str, *, is_generated: bool = False) -> None:
-        """Ask the user to set a secret, unless the variable is provided for."""
+        """Add a step that asks the user to set a secret, unless `has_variable`. With `is_generated`, its value will be random."""
         if self.has_variable(name):
             return
         command = f"loggos secret set {name} --app {self.name}"
@@ -92,14 +101,14 @@ class Draft:
         return command
 
     def provide(self, *names: str) -> None:
-        """Leave variables to a database of the file. A value or secret from app.json would take precedence."""
+        """Record that a database sets these variables, and remove any value or secret for them, which would take precedence."""
         for name in names:
             self.withdraw_secret(name)
             self.tables.get("defaults.env", {}).pop(name, None)
             self.provided.add(name)
 
     def use(self, name: str, variable: str) -> None:
-        """Let all workloads use a database, which sets the variable."""
+        """Let all workloads use the database `name`, which sets `variable`. That variable is only named in the comment."""
         used, comment = self.tables["defaults"].get("uses", ([], ""))
         assert isinstance(used, list)
         self.put("defaults", "uses", [*used, name], f"{comment} and ${variable}" if used else f"sets ${variable}")
@@ -160,4 +169,5 @@ def _toml(value: Value) -> str:
     """Return a value as TOML. JSON's syntax serves for that, but a text with double quotes reads better in single ones."""
     if isinstance(value, str) and '"' in value and "'" not in value and value.isprintable():
         return f"'{value}'"
+    # TOML accepts neither a lone surrogate nor an unescaped DEL, and JSON leaves both as they are.
     return json.dumps(value, ensure_ascii=False).encode(errors="replace").decode().replace("\x7f", "\\u007f")

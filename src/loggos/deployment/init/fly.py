@@ -1,4 +1,8 @@
-"""Reads the processes and settings of a fly.toml (Fly's reference, "App configuration")."""
+"""Reads the processes and settings of a fly.toml (Fly's reference, "App configuration").
+
+This is a step of `loggos init`, which fills a `Draft` of the project's deployment file for Loggos. Fly's *process groups* become
+services, and the group that gets requests is called `web`. A *stage* is an image that the project's Dockerfile builds.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +21,13 @@ from loggos.fleet.rules.secret_variables import variable_problem
 from loggos.fleet.specs.workloads import RELEASE
 
 FILE: Final = "fly.toml"
-_DEFAULT_GROUP: Final = "app"
-_OF_FLY: Final = re.compile(r"^/|:/+(?!\w+[.:])|://\W*/|\.(fly\.dev|internal|flycast)\b|^0\.0\.0\.0")  # paths and hosts there
+_DEFAULT_GROUP: Final = "app"  # the process group that Fly assumes if a service names none
+# A value that probably holds only on Fly: an absolute path, a URL of a local file, one of Fly's host names, or 0.0.0.0.
+_OF_FLY: Final = re.compile(r"^/|:/+(?!\w+[.:])|://\W*/|\.(fly\.dev|internal|flycast)\b|^0\.0\.0\.0")
 
 
 def fly_image(project: Project) -> Stage | None:
-    """Return the image that [build] chooses, if it names a Dockerfile or a stage."""
+    """Return the stage that the table [build] chooses, or None if it names no Dockerfile or target within the project."""
     build = toml_table(project.folder / FILE, "build")
     file = posixpath.normpath(str(build.get("dockerfile") or "Dockerfile"))
     if file.startswith(("/", "../")) or build.keys().isdisjoint(("dockerfile", "build-target")):
@@ -57,6 +62,7 @@ def add_variables(draft: Draft, project: Project) -> None:
     for name, written in toml_table(project.folder / FILE, "env").items():
         value = str(written).lower() if isinstance(written, bool) else str(written)
         if name == REMAP_SIGTERM:
+            # This variable changes how Celery's worker reacts to SIGTERM. REMAP_HARM explains to the user why it is dropped.
             draft.left_out.append(f"{REMAP_SIGTERM} in {FILE}: {REMAP_HARM}.")
         elif variable_problem(name) or name.startswith(("FLY_", "PRIMARY_REGION")) or name == "PORT" or _OF_FLY.search(value):
             left_out.append(name)
@@ -85,6 +91,7 @@ def add_operations(draft: Draft, project: Project) -> None:
 
 
 def _groups_of(service: dict[str, Any]) -> list[str]:
+    """Return the process groups to which one of Fly's services sends its requests."""
     groups = service.get("processes")
     return list(map(str, groups)) if isinstance(groups, list) and groups else [_DEFAULT_GROUP]
 

@@ -1,8 +1,12 @@
-"""Guesses the commands that a Python project does not declare, and builds Django's static files.
+"""Guesses the commands that a Python project does not declare, and adds Django's static files to the build.
 
-The guesses come from searching the source code with regular expressions, for Django, the usual ASGI and WSGI frameworks, tools
-such as Streamlit, Celery, and the tools for migrations. Commands are returned by process type, as in a Procfile. Each guess adds
-a sentence to the `Draft`, so that the user can check it.
+This is a step of `loggos init`, which fills a `Draft` of the project's deployment file. The guesses come from searching the
+source code with regular expressions, for Django, the usual ASGI and WSGI frameworks, tools such as Streamlit, Celery, and the
+tools for migrations. Each guess adds a sentence to the draft, so that the user can check it.
+
+Commands are returned by *process type*, as in a Procfile: `web` gets the requests, and `release` runs once before each
+deployment. `project.search` yields pairs of a source file's path and a match, and `project.mentions` returns the first such path,
+or "".
 """
 
 from __future__ import annotations
@@ -31,6 +35,7 @@ _ASGI_SERVERS: Final = {
     "granian": "granian --interface asgi",
 }
 _INSTANCE: Final = r"^(\w+)(?: *:[^=\n]+)? *= *(?:\w+\.)?(?:{})\("  # `name = Class(`, for the classes that fill the braces
+# The usual names of a function that returns the application, such as create_app.
 _FACTORIES: Final = r"(?:create|make|get|init|initiali[sz]e|build|start|setup)_(?:\w+_)?app(?:lication)?"
 _FACTORY_OPTIONS: Final = {"uvicorn": "--factory ", "waitress-serve": "--call "}  # other servers take `module:function()`
 _ENTRY: Final = re.compile(r"(?i)(^|/)\W*(\w+_)?(app|main|home|hello|index|server|[aw]sgi)\.py$")  # usual entry points
@@ -42,7 +47,9 @@ _DATA_APPLICATIONS: Final = {
     "Panel": (r"\.servable\(", "panel serve {} --address $LOGGOS_HOST --port $PORT --allow-websocket-origin '*'"),
     "Shiny": (r"^from shiny\b", "shiny run {} --host $LOGGOS_HOST --port $PORT"),
 }
-_CREATE_TABLES: Final = (  # Flask-SQLAlchemy before version 3 registers a wrapper.
+# A Python program that loads a Flask application and creates its missing tables. Before version 3, Flask-SQLAlchemy registers a
+# wrapper whose attribute `db` is the extension.
+_CREATE_TABLES: Final = (
     "import sys, flask.cli; app = flask.cli.ScriptInfo(sys.argv[1]).load_app(); app.app_context().push(); "
     "own = app.extensions['sqlalchemy']; getattr(own, 'db', own).create_all()"
 )
@@ -60,7 +67,11 @@ def manage_command(project: Project) -> str:
 
 
 def _enter_django(project: Project) -> str:
-    """Return the step that enters the folder of manage.py, or "" if the project runs from its own. Relative paths start there."""
+    """Return "cd FOLDER && " if Django's commands should run in the subfolder that has manage.py, and otherwise "".
+
+    This matters because relative paths in the settings start at the working directory. A Procfile's `web` command decides.
+    Without a Procfile, the folder is entered if it has all entry points, and no instructions call manage.py from above.
+    """
     folder = posixpath.dirname(manage_path(project))
     if not folder:
         return ""
@@ -80,12 +91,12 @@ def manage_path(project: Project) -> str:
 
 
 def django_root(project: Project) -> str:
-    """Return the folder from which Django imports the project, if that is not the project's own."""
+    """Return the folder from which Django imports the project's modules: the subfolder with manage.py, or else `_source_root`."""
     return posixpath.dirname(manage_path(project)) or _source_root(project)
 
 
 def _source_root(project: Project) -> str:
-    """Return the folder that is on Python's path if the project has a folder src: that one, unless it is a package itself."""
+    """Return "src", the usual root of imports, or "." if the code imports `src` as a package. The folder need not exist."""
     return "." if project.mentions(r"^(from|import) src\b") else "src"
 
 
@@ -102,6 +113,7 @@ def guess_processes(draft: Draft, project: Project, declared: dict[str, str]) ->
         commands |= _celery(draft, project, root, enter)
     if commands and not enter and any(path.startswith(f"{root}/") for path in project.modules):
         draft.add_variable("PYTHONPATH", root, "where the project's modules are")
+    # As a last resort, run the first script of pyproject.toml. It counts as the web server if the code reads $PORT.
     if not commands and project.scripts:
         script, *others = project.scripts
         commands[WEB if project.mentions(r"""["']PORT["']""") else "main"] = shlex.quote(script)
@@ -126,7 +138,10 @@ def _celery(draft: Draft, project: Project, root: str, enter: str) -> dict[str, 
 
 
 def _likeliest(paths: Iterable[str]) -> str:
-    """Return the likeliest entry point among some modules, or ""."""
+    """Return the likeliest entry point among some modules, or "".
+
+    A module outside a `pages` folder comes first, then one with a usual name such as app.py, and then the shallowest.
+    """
     return min(paths, key=lambda path: ("pages/" in path, not _ENTRY.search(path), path.count("/")), default="")
 
 
@@ -138,8 +153,9 @@ def _data_application(draft: Draft, project: Project) -> dict[str, str]:
         path = _likeliest(module for module, _ in project.search(pattern))
         if not path:
             continue
-        packages.require(draft, project, name.lower())  # Their own hosting services install them.
+        packages.require(draft, project, name.lower())  # Projects often omit the tool, since its hosting service installs it.
         draft.guesses.append(f"{path} is a {name} application.")
+        # `server = app.server` exposes the Flask application within Dash, which a WSGI server can run.
         dash_server = re.search(r"(?m)^(\w+) *= *\w+\.server$", project.modules[path]) if name == "Dash" else None
         if dash_server:
             root = _import_root(draft, project, path)
@@ -177,7 +193,11 @@ def _folders_above(path: str) -> list[str]:
 
 
 def _import_root(draft: Draft, project: Project, path: str) -> str:
-    """Return the folder from which a module imports the project's others, and put it on Python's path."""
+    """Return the folder from which the module `path` imports the project's other modules, or "" for the project's own folder.
+
+    That is the first folder above the module in which one of its imports resolves. A subfolder is added to the draft's
+    PYTHONPATH. If no import resolves, the result is that of `_source_root`.
+    """
     imported = re.findall(r"(?m)^\s*(?:from|import) (\w+)", project.modules[path])
     for folder in _folders_above(path):
         prefix = f"{folder}/" if folder else ""
@@ -190,6 +210,7 @@ def _import_root(draft: Draft, project: Project, path: str) -> str:
 
 
 def _warn_of_daemons(draft: Draft, project: Project) -> None:
+    """Warn of each background process that a uwsgi.ini starts, because the guessed commands do not use uWSGI."""
     for path in sorted([*project.folder.glob("uwsgi.ini"), *project.folder.glob("*/uwsgi.ini")]):
         name = path.relative_to(project.folder).as_posix()
         for command in re.findall(r"(?m)^\s*attach-daemon *= *(.*\S)", project.text(name)):
@@ -207,6 +228,7 @@ def _socket_options(project: Project) -> str:
         return ""
     classes = {"eventlet": "eventlet", "gevent-websocket": "geventwebsocket.gunicorn.workers.GeventWebSocketWorker"}
     worker_class = _server(project, classes | {"gevent": "gevent"})
+    # Without an asynchronous worker class, each connection needs a thread.
     return f" --worker-class {worker_class}" if worker_class else " --threads 100"
 
 
@@ -243,6 +265,7 @@ def _other_web(draft: Draft, project: Project) -> dict[str, str]:
             server += _socket_options(project)
         folder = _working_folder(project, path)
         target = f"{module_name(path, folder or _import_root(draft, project, path))}:{name}"
+        # An instance is named as it is. A factory function needs the server's option for factories, or else parentheses.
         if instances:
             arguments = shlex.quote(target)
         elif server in _FACTORY_OPTIONS:
@@ -255,7 +278,7 @@ def _other_web(draft: Draft, project: Project) -> dict[str, str]:
 
 
 def _instances(project: Project, classes: str) -> list[tuple[str, re.Match[str]]]:
-    """Return the assignments of an application to a global name, each after its module's path, the likeliest first.
+    """Return pairs of a module's path and a match that assigns the application to a global name, the likeliest first.
 
     The application may come from one of the framework's `classes`, from a subclass, or from a function that makes one.
     """
@@ -279,7 +302,10 @@ def _below(pattern: str) -> list[str]:
 
 
 def missing_migrations(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str, str]:
-    """Return a release command for a project that leaves the migrations to the user, since the database starts empty."""
+    """Return a `release` command that migrates the database, or {} if the project's commands or scripts already do that.
+
+    Many projects leave the migrations to the user, but the database that Loggos creates starts empty.
+    """
     scripts = project.texts("bin/post_compile", *re.findall(r"\b\w[\w/-]*\.sh\b", str(commands)))
     scripts += heroku.read_app_json(project).scripts.dokku.get("predeploy", "")
     if RELEASE in commands or re.search(r"migrate|upgrade|flask deploy", " ".join([scripts, *commands.values()])):
@@ -287,12 +313,13 @@ def missing_migrations(draft: Draft, project: Project, commands: dict[str, str])
     if manage_command(project):
         draft.guesses.append("The project declares no release command, so one is added that runs Django's migrations.")
         return {RELEASE: f"{manage_command(project)} migrate --noinput"}
+    # Find the application, as MODULE:NAME, in the web server's command.
     target = re.search(r"""(?<![\w:])(?!python:)[a-z_][\w.]*:[a-z_]\w*""", commands.get(WEB, ""))
     return _migrations(draft, project, target[0]) if target else {}
 
 
 def warn_of_unwritten_migrations(draft: Draft, project: Project, release: str) -> None:
-    """Name the models for which the release command finds no migration."""
+    """Warn if the `release` command runs migrations, but the project has not committed any for its models."""
     if re.search(r"alembic upgrade|db upgrade", release):
         has_revisions = project.texts(*_below("versions/**/*.py")).strip()
         if project.texts(*_below("script.py.mako")) and not has_revisions:
@@ -327,10 +354,12 @@ def _migrations(draft: Draft, project: Project, target: str) -> dict[str, str]:
 
 
 def _alembic(draft: Draft, project: Project, file: str) -> str:
-    """Return the command that migrates the fleet's database, even if only alembic.ini names one."""
+    """Return the command that runs Alembic's migrations on the database that Loggos provides. `file` is the alembic.ini."""
     fixed = re.search(r"(?m)^sqlalchemy\.url *= *(postgres[\w+]*):", project.text(file))
     scripts = project.texts(*_below("env.py"))
+    # Plain `alembic upgrade` suffices if alembic.ini has no PostgreSQL URL, or if env.py seems to choose the URL itself.
     if not fixed or re.search(r"(?m)^[^#\n]*(set_\w+_option|environ|getenv|settings|create_\w*engine\(|url.\] *=)", scripts):
+        # If env.py imports the project's own modules, and nothing puts the project on Python's path, the command must do so.
         finds_project = re.search(r"(?m)^prepend_sys_path *= *\.$", project.text(file)) or project.has("alembic/__init__.py")
         is_imported = re.search(r"(?m)^(from|import) (?!alembic|sql|logging|asyncio|os\b|__future__)", scripts)
         if is_imported and not finds_project:
@@ -346,7 +375,7 @@ def _alembic(draft: Draft, project: Project, file: str) -> str:
 
 
 def _has_unbuilt_sources(project: Project) -> bool:
-    """Return whether a bundler makes static files that the build does not, so that collecting would drop them."""
+    """Return whether the project uses a JavaScript bundler without a build script. `collectstatic` would then lack its output."""
     package = Project(project.folder, "node")
     return package.requires(*node.BUNDLERS) and not node.build_script(package)
 

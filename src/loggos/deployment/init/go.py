@@ -1,4 +1,8 @@
-"""The build and the command of a Go module. They use the nodes' own Go."""
+"""Guesses how to build and start a Go module. The build uses the Go that is installed on the cluster's nodes.
+
+This is a step of `loggos init`, which fills a `Draft` of the project's deployment file. Commands are returned by process type, as
+in a Procfile: `web` for a server, and `main` for any other program.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +22,7 @@ def main_packages(project: Project) -> list[str]:
     serving = {posixpath.dirname(path) for path, _ in project.search(SERVES)}
 
     def rank(folder: str) -> tuple[bool, bool, bool]:
+        """Sort tools last. Otherwise prefer a usual name for a server, and then a folder whose code starts a server."""
         is_tool = re.search("migrat|seed|gen|tool|script|cli|worker|admin", folder) is not None
         is_usual = re.search(r"(^|/|-)(server|web|api|app|http)$|^$", folder) is not None
         return is_tool, not is_usual, folder not in serving
@@ -26,9 +31,14 @@ def main_packages(project: Project) -> list[str]:
 
 
 def add_go(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str, str]:
-    """Add the build, and return the commands. `commands` are those of a Procfile, which may name any of the programs."""
+    """Add the build to the draft, and return the commands.
+
+    `commands` are those that the project declares. If there are any, all programs are built, and the commands are pointed at
+    bin/. Otherwise only the likeliest program is built and run.
+    """
     settings = dict(re.findall(r'(?m)^(module|go) +"?([^\s"]+)', project.text("go.mod")))
     module = re.sub(r"/v\d+$", "", settings.get("module", "app"))
+    # Map each binary's name, which Go takes from its folder or else from the module, to the folder. The likeliest comes last.
     programs = {posixpath.basename(folder or module): folder for folder in reversed(main_packages(project))}
     if not programs:
         return commands
@@ -36,11 +46,12 @@ def add_go(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str
     _generate_templates(draft, project)
     names = list(programs) if commands else [likeliest]
     built = [shlex.quote(f"./{programs[name]}".rstrip("/")) for name in names]
+    # Without a go.sum, -mod=mod lets Go write that file instead of failing.
     build = "go build" if project.has("go.sum") else "go build -mod=mod"
     draft.append_command("build", f"{build} -o bin/ {' '.join(built)}")
     draft.need(f"Go {settings.get('go', '1')} or later", "go.mod")
     if project.mentions(r"godotenv\.Load\(\)|SetConfigFile\(\"\.env"):
-        draft.append_command("build", "touch .env")  # Programs often exit without that file, and it is not uploaded.
+        draft.append_command("build", "touch .env")  # Programs often exit without a .env, and the user's is not uploaded.
     if commands:
         program = re.compile(rf"^({'|'.join(map(re.escape, programs))})(?!\S)")
         return {process: program.sub(r"bin/\1", command) for process, command in commands.items()}
@@ -55,7 +66,7 @@ def add_go(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str
 
 
 def _generate_templates(draft: Draft, project: Project) -> None:
-    """Let the build run templ, if the project has its templates without the code that it generates from them."""
+    """Let the build run the template compiler templ, if the project has .templ files but not the Go code generated from them."""
     if project.named(r".*\.templ") and not project.named(r".*_templ\.go"):
         required = re.search(r"a-h/templ (v\S+)", project.text("go.mod"))
         version = required[1] if required else "latest"

@@ -1,7 +1,11 @@
 """Finds the server and the frontend among a repository's folders, and fits their commands to the folder that is uploaded.
 
-`root` is the whole repository. A `Project` is one folder, read in one language. The server's commands are first drafted as if its
-folder were the whole repository, and `relocate` corrects them afterwards.
+These are steps of `loggos init`, which fills a `Draft` of the repository's deployment file. In that file, the service `web` is
+the server, and a service's `route` says which hosts and paths Loggos's HTTP proxy sends to it.
+
+`root` is the whole repository. A `Project` is one folder, read in one language; `mentions` searches its code, and `requires` its
+dependencies. The server's commands are first drafted as if its folder were the whole repository, and `relocate` corrects them
+afterwards. A *renderer* is a framework such as Next.js, which renders pages on the server side.
 """
 
 from __future__ import annotations
@@ -19,22 +23,29 @@ from loggos.deployment.init.project import Project
 from loggos.deployment.init.variables import EXAMPLE_FILES, read_examples, read_variables
 from loggos.fleet.code.requirements import application_source, toml_table
 
-FOLDERS_MAX: Final = 40  # that are candidates for the server
-DEPTH_MAX: Final = 3  # of such a folder below the repository
+FOLDERS_MAX: Final = 40  # the most folders that are examined as the server or as the frontend
+DEPTH_MAX: Final = 3  # how deep below the repository's root such a folder may be
 _MANIFESTS: Final = r"requirements(\.txt|/\w+\.txt)|pyproject\.toml|Pipfile|setup\.py|go\.mod|package\.json"
 _PYTHON_SERVER: Final = r"^\s*(import|from) (django|fastapi|flask|starlette|litestar|quart|streamlit|gradio|dash|aiohttp)\b"
-# Signs in a server's code that it serves the frontend's files itself.
+# Signs in a server's code that it serves the frontend's files itself: a path to a folder dist, build or out on a line about
+# static files, the string "dist", Django's loaders for Vite or webpack, or static files that are embedded in a Go binary.
 _SERVES_BUILD: Final = (
     r"""(?i)(static|send_?file|embed|front|client|\bweb|\bui\b|\.\./).*(?<=["'/ :])(dist|build|out)(["'/]|$)"""
     r"""|["']dist["']|django_vite|webpack_loader|go:embed .*\b(static|public)\b"""
 )
+# Signs that a server takes files straight from node_modules, which must then stay after the build.
 _READS_PACKAGES: Final = r"node_modules|\bnpm\.finders"
-_PUBLIC: Final = re.compile(r"(VITE|NEXT_PUBLIC|NUXT_PUBLIC|REACT_APP|VUE_APP|PUBLIC(?!_URL)|GATSBY)_\w+")  # go into pages
+# The variables whose values bundlers write into the pages that browsers get.
+_PUBLIC: Final = re.compile(r"(VITE|NEXT_PUBLIC|NUXT_PUBLIC|REACT_APP|VUE_APP|PUBLIC(?!_URL)|GATSBY)_\w+")
 _LOCAL_ORIGIN: Final = re.compile(r"https?://(localhost|127\.0\.0\.1)(:\d+)?")
 
 
 def find_server(folder: Path) -> Project:
-    """Return the part of a repository that has its server, or else the repository."""
+    """Return the folder and language of a repository's server. The default is the whole repository, as Python.
+
+    A Procfile puts the server at the root. Otherwise a folder with a known server framework wins, then Python code at the root,
+    and then a Node.js package that can be run or built.
+    """
     python = Project(folder)
     javascript = Project(folder, "node")
     if procfile := python.text("Procfile"):
@@ -61,7 +72,10 @@ def find_server(folder: Path) -> Project:
 
 
 def _folders(root: Project, manifests: str, usual: str) -> list[str]:
-    """Return the folders that have one of the `manifests`: first the root, which is "", and then those with a `usual` name."""
+    """Return the folders that have one of the `manifests`: first the root, which is "", and then those with a `usual` name.
+
+    Both arguments are regular expressions.
+    """
     paths = (path for path in root.named(manifests) if path.count("/") <= DEPTH_MAX)
     names = dict.fromkeys(re.sub(rf"(^|/)({manifests})$", "", path) for path in paths)
     return sorted(names, key=lambda name: (name != "", not re.search(rf"(^|/)({usual})$", name)))
@@ -80,22 +94,25 @@ def _server_in(folder: Path) -> Project | None:
 
 
 def _is_runnable(project: Project) -> bool:
+    """Return whether a Node.js package has a start or build script, a server.js, or the file that its `main` names."""
     has_entry = project.package_table("scripts").keys() & {"start", "build"} or project.has("server.js")
     return bool(project.package and (has_entry or project.has(str(project.package.get("main")))))
 
 
 def find_frontend(draft: Draft, root: Project, server: Project) -> Project | None:
-    """Return the package that is built beside the server, and warn of those that are left out."""
+    """Return the Node.js package that must be built in addition to the server, or None. Warn of packages that are left out."""
     folders = {name: root.folder / name for name in _folders(root, r"package\.json", "frontend|client|web|ui")}
     chosen = None
     own_build = server.package_table("scripts").get(node.build_script(server), "") if server.language == "node" else ""
     for name, folder in list(folders.items())[:FOLDERS_MAX]:
         package = Project(folder, "node")
+        # A Node.js server's own build covers its folder, the repository's root, and any folder that its build script names.
         is_covered = server.language == "node" and (folder == server.folder or not name or name in own_build)
         if is_covered or "workspaces" in package.package:
             continue
         is_bundled = node.build_script(package) and package.requires(*node.BUNDLERS)
         is_read = server.language != "node" and package.package_table("dependencies") and server.mentions(_READS_PACKAGES)
+        # Take the first package that a bundler builds, or that has no build and only installs files which the server reads.
         if chosen is None and (is_bundled or (is_read and not node.build_script(package))):
             chosen = package
         else:
@@ -105,7 +122,10 @@ def find_frontend(draft: Draft, root: Project, server: Project) -> Project | Non
 
 
 def relocate(draft: Draft, root: Project, server: Project, *, is_alone: bool) -> None:
-    """Fit a draft that was made for the server's folder to the repository, of which only that is uploaded if it `is_alone`."""
+    """Fit the paths and commands of a draft that was made for the server's folder to the repository.
+
+    If the server `is_alone`, only its folder is uploaded. Otherwise the repository is, and each command first enters that folder.
+    """
     base = _relative(root, server)
     if base == ".":
         return
@@ -133,6 +153,7 @@ def add_frontend(draft: Draft, root: Project, server: Project, frontend: Project
     )
     builds_elsewhere = re.search(r"out(put)?Dir:.*(\.\./|static)", frontend.texts("vite.config.*", "vue.config.*"))
     command = ""
+    # The frontend needs a service only if it is a whole site, and its output neither goes to the server nor is served by it.
     if is_site and not builds_elsewhere and not server.mentions(_SERVES_BUILD):
         command = node.site_command(draft, frontend, steps)
     if not command and server.language != "node" and not server.mentions(_READS_PACKAGES):
@@ -159,7 +180,10 @@ def _add_site(draft: Draft, server: Project, command: str) -> None:
 
 
 def add_public_variables(draft: Draft, frontend: Project, *, has_server: bool) -> None:
-    """Provide the variables that a bundler writes into the pages. They are public, so they may come from .env."""
+    """Provide the variables that a bundler writes into the pages. They are public, so they may come from .env.
+
+    `has_server` says that a separate server exists. Addresses on localhost are then replaced by that server's address.
+    """
     examples = read_examples(frontend, *EXAMPLE_FILES, ".env", ".env.production")
     for name, variable in read_variables(frontend).items():
         value = examples.get(name) or variable.default or ""
@@ -168,6 +192,8 @@ def add_public_variables(draft: Draft, frontend: Project, *, has_server: bool) -
                 _lead_to_server(draft, name, _LOCAL_ORIGIN.sub("", value))
             continue
         if has_server and (_LOCAL_ORIGIN.match(value) or (not value and re.search("(API|BACKEND|SERVER)\\w*_URL", name))):
+            # The server is *apart* if it has its own subdomain. Otherwise the pages can use a relative URL, unless the code has a
+            # default that would replace an empty value, or a renderer needs an absolute URL.
             is_apart = draft.get(f"service.{WEB}", "route") == [f"api.{draft.host}"]
             is_relative = not is_apart and not variable.default and not frontend.requires(*node.RENDERERS)
             if is_apart:
@@ -182,7 +208,7 @@ def add_public_variables(draft: Draft, frontend: Project, *, has_server: bool) -
 
 
 def _lead_to_server(draft: Draft, name: str, path: str) -> None:
-    """Tell a frontend that renders its pages on a node where it reaches the server."""
+    """Set the variable `name` of the frontend's service to the server's internal address, followed by `path`."""
     if draft.tables.keys() >= {"service.frontend", f"service.{WEB}"}:
         used = draft.get("defaults", "uses")
         inherited = used if isinstance(used, list) else []

@@ -1,4 +1,9 @@
-"""Adds the Python packages that a project's commands need, and that it does not install in production."""
+"""Adds the Python packages that a project's commands need, but that its requirements for production lack.
+
+This is a step of `loggos init`, which fills a `Draft` of the project's deployment file. The key `packages` in that file lists
+what is installed in addition to the requirements. `application_source` returns the file from which the deployment command,
+`loggos fleet apply`, takes the requirements.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,8 @@ from loggos.fleet.code.requirements import (
 )
 
 FRAMEWORKS: Final = ("django", "flask", "fastapi", "starlette", "litestar", "quart")
-PRODUCTION_EXTRAS: Final = ("prod", "production", "deploy", "deployment", "server")
+PRODUCTION_EXTRAS: Final = ("prod", "production", "deploy", "deployment", "server")  # extras and groups that count as production
+# The requirements that install uvicorn as a dependency.
 WITH_UVICORN: Final = ("fastapi[standard]", "fastapi[all]", "fastapi[standard-no-fastapi-cloud-cli]", "litestar[standard]")
 # By program: the requirement to add, and the others that provide it.
 _SERVERS: Final = {
@@ -34,13 +40,16 @@ _SERVERS: Final = {
 
 
 def is_installed(project: Project, *packages: str) -> bool:
-    """Return whether the requirements for production name one of the packages."""
+    """Return whether the requirements for production name one of the packages.
+
+    If those requirements cannot be determined exactly, this falls back on `project.requires`, which searches all likely files.
+    """
     folder = project.folder.resolve()
     source = application_source(folder)
     if source and source.suffix == ".txt":
         try:
             return lists("\n".join(read_requirements(folder, Packaging(is_application=True), lambda _: None).packages), *packages)
-        except InputError:  # `apply` reports that.
+        except InputError:  # The file is invalid, which `apply` will report.
             return project.requires(*packages)
     if source is None or source.name not in SOURCES_WITH_EXTRAS:
         return project.requires(*packages)
@@ -50,7 +59,7 @@ def is_installed(project: Project, *packages: str) -> bool:
         options = entry if isinstance(entry, dict) else {}
         if not options.get("optional"):
             lines += [name, *(f"{name}[{extra}]" for extra in options.get("extras", ()))]
-    if not (lines or poetry):  # Only the build backend knows them.
+    if not (lines or poetry):  # The dependencies are dynamic, so only the build backend knows them.
         return project.requires(*packages)
     for extra in declared_extras(folder):
         if extra.name in PRODUCTION_EXTRAS:
@@ -74,9 +83,10 @@ def require(draft: Draft, project: Project, package: str, *alternatives: str) ->
 
 
 def require_declared(draft: Draft, project: Project) -> None:
-    """Add the dependencies of pyproject.toml, if only they have the framework and `apply` would take another file."""
+    """Add the dependencies of pyproject.toml, if they include the web framework and the installed requirements do not."""
     declared = toml_table(project.folder / "pyproject.toml", "project").get("dependencies")
     lines = list(map(str, declared)) if isinstance(declared, list) else []
+    # The line "." or "-e ." installs the project itself, and with it the dependencies of pyproject.toml.
     installs_itself = re.search(r"(?m)^(-e +)?\.", project.texts("requirements.txt"))
     if lists("\n".join(lines), *FRAMEWORKS) and not is_installed(project, *FRAMEWORKS) and not installs_itself:
         missing = [line for line in lines if not is_installed(project, re.split(r"[^\w.-]", line)[0])]
@@ -87,14 +97,16 @@ def require_declared(draft: Draft, project: Project) -> None:
 
 
 def require_servers(draft: Draft, project: Project, command: str) -> None:
-    """Add the servers that a command starts."""
+    """Add the packages of the servers that a command starts, and setuptools for an old gunicorn."""
     for program, packages in _SERVERS.items():
         if re.search(rf"(?<![\w./-]){program}(\s|\.workers\.)", command):
             require(draft, project, *packages)
     if "gunicorn" not in command:
         return
+    # gunicorn 19 and 20 import pkg_resources, which only older versions of setuptools have.
     early = re.search(r"(?im)^gunicorn *== *(19|20)\b", project.texts("requirements.txt"))
     if early and early[1] == "19":
         require(draft, project, "setuptools<81", "setuptools")  # for pkg_resources
-    elif early and not project.requires("setuptools"):  # It requires any version, which `packages` cannot change.
+    elif early and not project.requires("setuptools"):
+        # gunicorn 20 itself depends on setuptools in any version, and `packages` cannot restrict that version.
         draft.warnings.append("gunicorn 20 imports pkg_resources: upgrade it, or add setuptools<81 to requirements.txt.")

@@ -1,7 +1,9 @@
-"""Finds out how a program that starts its own server learns its port.
+"""Finds out how to tell a program that starts its own server on which port to listen.
 
-The fleet gives each replica a port in $PORT. `listening` searches the source code for a variable through which to pass that on,
-then for a command-line option, and finally for a port that is fixed in the code.
+This is a step of `loggos init`, which fills a `Draft` of the project's deployment file. Loggos gives each replica a port in
+$PORT, and a host in $LOGGOS_HOST ($LOGGOS_BIND_HOST is the same host, in brackets if it is IPv6). `listening` searches the source
+code for a variable through which to pass those on, then for a command-line option, and finally for a port that is fixed in the
+code.
 """
 
 from __future__ import annotations
@@ -20,8 +22,11 @@ SERVES: Final = (
     r"\.listen\(|createServer\(|\bserve\(\{|ListenAndServe|\.(Run|Start|Listen)\((\)|\"[\w.]*:|\w*([aA]ddr|[pP]ort))"
     r"|\b(run_app|ui\.run|uvicorn\.run|serve_forever|app\.run|app\.run_server)\(|^serve\("
 )
-_OWN: Final = r"(?:\w+_)?(?:HTTP|SERVER|APP|API|WEB|LISTEN|BACKEND)_"  # begins a variable about the program's own server
-_FLAG: Final = (  # of Go's flag package, of Cobra, and of argparse
+# The beginning of a variable's name that is about the program's own server, such as HTTP_ in HTTP_PORT.
+_OWN: Final = r"(?:\w+_)?(?:HTTP|SERVER|APP|API|WEB|LISTEN|BACKEND)_"
+# The definition of an option for the port or address, with Go's flag package, Cobra or argparse. Group 1 is the option's name.
+# Group 2 matches if its default begins with a colon, as ":8080" does, so that the option takes an address.
+_FLAG: Final = (
     r"""(?:(?:[fF]lag\w*|\bfs)(?:\(\))?\.(?:String|Int|Uint)\w*\((?:&[\w.]+, *)?"|add_argument\(["']--)"""
     r"""((?:(?:http|listen|server|web)[-_.]?)?(?:port|addr|address)|listen|http|bind)["'](, *":)?"""
 )
@@ -31,11 +36,12 @@ _FIXED: Final = (
     r"""(?:Addr|addr)\w*\s*(?::=|=|:)\s*"[\w.]*:(\d{2,5})\"""",
     r"""(?i)\b(?:server_?|http_?|default_?)?port\s*(?::=|=|:)\s*["']?:?(?!5432|6379|3306|587|465|2[125]\b)(\d{2,5})\b""",
 )
+# A call that listens, with "localhost" or "127.0.0.1" among its first arguments.
 _LOOPBACK: Final = r"""(?:listen|Listen\w*|Run|Start|Addr:|run)\(?[^\n=(]{0,40}=? *["'](?:localhost|127\.0\.0\.1)[:"']"""
 
 
 def _is_own(project: Project, variable: Variable, pattern: str) -> bool:
-    """Return whether a variable's name is the project's, followed by a match of the pattern."""
+    """Return whether a variable's name is the project's name followed by a match of the pattern, as in SHOP_PORT."""
     return variable.name.startswith(project.prefixes) and re.fullmatch(pattern, variable.purpose) is not None
 
 
@@ -46,14 +52,18 @@ def _is_host(project: Project, variable: Variable) -> bool:
 
 
 def listening(draft: Draft, project: Project, command: str) -> str:
-    """Return the command with what passes $PORT to it. A port that is fixed in the code goes into the draft instead."""
+    """Return the command with the variable or option that passes $PORT to the program.
+
+    If the port is fixed in the code, it is written into the draft instead.
+    """
     variables = read_variables(project)
     hosts = [name for name, variable in variables.items() if name == "HOST" or _is_host(project, variable)]
     path = "" if hosts else project.mentions(_LOOPBACK)
     if path:
         draft.warnings.append(f"{path} seems to listen only on localhost. On several machines, it must listen on 0.0.0.0.")
     command = "".join(f"{name}=$LOGGOS_HOST " for name in hosts) + command
-    if "PORT" in variables or (project.requires("gin") and project.mentions(r"\.Run\(\)")):  # Gin reads it.
+    # Without an argument, Gin's Run reads $PORT.
+    if "PORT" in variables or (project.requires("gin") and project.mentions(r"\.Run\(\)")):
         return command
     for name, variable in variables.items():
         if re.fullmatch(f"{_OWN}PORT", name) or _is_own(project, variable, "PORT"):
@@ -74,7 +84,8 @@ def _use_fixed_port(draft: Draft, project: Project) -> None:
     settings = project.texts("config.y*ml", "config.toml", "config/config.*ml", "configs/config.*ml")
     ports = [(path, int(found[1])) for pattern in _FIXED for path, found in project.search(pattern)]
     ports += [("its configuration", int(port)) for port in re.findall(_FIXED[-1], settings)]
-    if exposed := re.search(r"(?m)^EXPOSE +(\d{2,5})\b", project.texts("Dockerfile")):  # It shows which number it is.
+    if exposed := re.search(r"(?m)^EXPOSE +(\d{2,5})\b", project.texts("Dockerfile")):
+        # The port that the Dockerfile exposes is the likeliest, if the code names it too.
         mentions = project.search(rf"(?i)(port|addr|listen).*\b{exposed[1]}\b")
         ports = [(path, int(exposed[1])) for path, _ in mentions] + ports
     valid = [(path, port) for path, port in ports if 0 < port <= PORT_MAX]

@@ -1,4 +1,9 @@
-"""A process that a project declares for another platform, and its translation from an image to the project's folder."""
+"""A process that a project declares for another platform, and the translation of its command to run without Docker.
+
+`loggos init` uses this while it writes a project's *fleet file*, which tells Loggos what to run. Loggos prefers to run a project
+from its uploaded folder. So a command that is written for a *stage*, an image that the project's Dockerfile builds, must have the
+image's paths replaced by paths in that folder.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +18,13 @@ from loggos.deployment.init.dockerfile import Stage
 from loggos.deployment.init.project import Project
 from loggos.fleet.code.requirements import application_source
 
+# Commands that start a development server, a file watcher or a debugger.
 _FOR_DEVELOPMENT: Final = re.compile(r"\brunserver|\bflask\b.* run\b|\s(dev|--debug)(?!\S)|\b(nodemon|watchmedo|debugpy)\b")
+# The options with which a server reloads changed code, such as --reload and --reload-dir.
 _RELOADS: Final = re.compile(r" --reload(-\w+[ =]\S+)?(?!\S)")
 _NODE_PROGRAMS: Final = ("node", "npm", "npx", "yarn", "pnpm")
-# A module or file that a command names: `shop.wsgi:application`, `-m shop`, `-A shop` or `manage.py`.
+# A file or module that a command names. The group `file` matches `manage.py`, `dotted` matches the module in `shop.wsgi` or
+# `shop:app`, and `named` matches the module after `-m`, `-A` or `--app`.
 _TARGET: Final = re.compile(
     r"""(?<![^\s'"=])(?:(?P<file>[\w./-]+\.py)|(?P<dotted>[A-Za-z_]\w*(?:\.\w+)+|[A-Za-z_]\w*(?=:[A-Za-z_])))(?![\w/.-])"""
     r"""|(?<!\S)(?:-m|-A|--app)[ =](?P<named>[A-Za-z_][\w.]*)"""
@@ -55,11 +63,13 @@ def without_image(command: str, stage: Stage, project: Project) -> str:
     if _FOR_DEVELOPMENT.search(command):
         raise UntranslatableError(f"`{command}` is meant for development")
     command = _RELOADS.sub("", command)
-    command = re.sub(r"(?<!\S)/\S*/bin/(?=\w)", "", command)  # as of a virtual environment
+    # Drop the folder of a program, such as /opt/venv/bin/, so that the program is found on the PATH.
+    command = re.sub(r"(?<!\S)/\S*/bin/(?=\w)", "", command)
     if project.language == "node" and command.split()[0] in _NODE_PROGRAMS:
         return _with_own_paths(command, stage, project.folder)
     if project.language != "python" or not application_source(project.folder.resolve()):
         raise UntranslatableError(f"only the image has what `{command}` needs")
+    # Try each folder that may correspond to the image's working directory, until the command names something that is there.
     folders = [folder for folder in stage.working_folders() if folder.resolve().is_relative_to(project.folder.resolve())]
     for folder in (*folders, project.folder):
         local = _with_own_paths(command, stage, folder)
@@ -70,7 +80,8 @@ def without_image(command: str, stage: Stage, project: Project) -> str:
 
 
 def script_of(command: str, stage: Stage) -> Path | None:
-    """Return the project's shell script that a command of an image begins with, or that it runs later."""
+    """Return the first of the project's shell scripts that any step of an image's command runs, or None."""
+    # Take the program of each step, after any `exec`, `sh` or `bash`.
     for word in re.findall(r"(?:^|[;&|] *)(?:exec +)?(?:(?:\S*/)?(?:ba)?sh +)?([\w./-]+)", command):
         places = [word] if "/" in word else [word, f"/usr/local/bin/{word}", f"/usr/bin/{word}"]
         for source in filter(None, map(stage.source_of, places)):

@@ -1,4 +1,8 @@
-"""Reads a project's folder: its files, the source code in one language, and the names of its requirements."""
+"""Reads a project's folder: its files, the source code in one language, and the names of its requirements.
+
+`loggos init` guesses how to deploy a project by searching these with regular expressions. It runs none of the project's code. A
+*module* is a source file in the project's language, and paths are relative to the project's folder.
+"""
 
 from __future__ import annotations
 
@@ -17,17 +21,22 @@ from loggos.fleet.code.requirements import toml_table
 from loggos.lib.tabular.text import read_small_text
 
 Language = Literal["python", "node", "go"]
-MODULES_MAX: Final = 2_000  # that are searched, from the top down; entry points and settings are near the top
-MODULE_BYTES_MAX: Final = 256 << 10  # A larger one is generated.
-LINE_CHARS_MAX: Final = 2_000  # that are searched; the time of some patterns grows with the square of this
-SETTINGS_MODULE: Final = "fleet_settings"  # that `init` writes for Django
+# the most modules that are searched, shallowest first, since entry points and settings are near the top
+MODULES_MAX: Final = 2_000
+MODULE_BYTES_MAX: Final = 256 << 10  # A larger file is probably generated, and is ignored.
+LINE_CHARS_MAX: Final = 2_000  # Longer lines are cut, because some patterns take quadratic time in a line's length.
+SETTINGS_MODULE: Final = "fleet_settings"  # the module of Django settings that `init` itself writes
 _SOURCES: Final = {"python": r".*\.py", "node": r".*\.([cm]?[jt]sx?|vue|svelte|astro|prisma)|bin/www", "go": r".*\.go"}
+# The paths that say nothing about how the project runs. The first line has folders: tests, documentation, examples, migrations,
+# vendored and hidden ones. The second has files: tests and their configuration, minified code, type declarations,
+# SETTINGS_MODULE.
 _NOT_DEPLOYED: Final = re.compile(
     r"(^|/)(_*tests?_*|spec|e2e|cypress|docs?|_?examples?|migrations|vendor|\.\w+)/"
     rf"|(^|/)(test_\w*|tests|conftest|{SETTINGS_MODULE})\.py|_test\.go|\.(test|spec|min|d)\.\w+$|(playwright|cypress|jest)\.config"
 )
 _BROWSER_CODE: Final = re.compile(r"(^|/)(public|static|dist|build)/")
-_NOT_INSTALLED: Final = re.compile(  # the arrays and tables of TOML with requirements for development
+# The requirements for development in TOML: an array such as `dev = [...]`, or a whole table such as [dev-packages].
+_NOT_INSTALLED: Final = re.compile(
     r"""(?m)^(dev|tests?)(-dependencies)? *= *\[("[^"\n]*"|'[^'\n]*'|[^\]"'])*+\]"""
     r"|^\[([\w.]*\.)?(dev|tests?)[.-](dependencies|packages)\].*(\n(?!\[).*)*"
 )
@@ -42,7 +51,7 @@ _REQUIREMENT_FILES: Final = (
 
 
 class Project:
-    """A folder. Reading a file that is not text, or not valid in its format, raises InputError."""
+    """A folder, read in one language. Reading a file that is not text, or not valid in its format, raises InputError."""
 
     def __init__(self, folder: Path, language: Language = "python") -> None:
         self.folder = folder
@@ -66,10 +75,11 @@ class Project:
 
     @cached_property
     def copies(self) -> dict[str, str]:
-        """The source of each module that only the Dockerfile puts in place, such as the settings for production."""
+        """Maps each module that only a COPY of the Dockerfile creates, such as settings for production, to the copied file."""
         copies = {}
         copy_instruction = r"(?m)^COPY +(?:--chown\S+ +)?(?:\./)?([\w./-]+) +([\w./-]+) *$"
         for source, target in re.findall(copy_instruction, self.texts("Dockerfile")):
+            # Assume that these usual folders of an image correspond to the project's folder.
             target = re.sub(r"^(\.|/app|/code|/usr/src/app)/", "", target)
             is_module = re.match(r"\w", target) and ".." not in target and re.fullmatch(_SOURCES[self.language], target)
             if is_module and source in self.files and target not in self.files and (self.folder / target).parent.is_dir():
@@ -113,7 +123,7 @@ class Project:
         return sorted((name for name in names if not _NOT_DEPLOYED.search(name)), key=lambda name: (name.count("/"), name))
 
     def named(self, pattern: str) -> list[str]:
-        """Return those of `files` whose last components match."""
+        """Return the paths in `files` whose last components match a regular expression."""
         return [name for name in self.files if re.search(rf"(^|/)({pattern})$", name)]
 
     @cached_property
@@ -122,6 +132,7 @@ class Project:
         names = [name for name in self.files if re.fullmatch(_SOURCES[self.language], name)]
         if self.language == "node":
             names = [name for name in names if not _BROWSER_CODE.search(name)]
+        # Go's directives, which begin with //go:, are kept.
         comment = re.compile(r"(?m)^[ \t]*#.*" if self.language == "python" else r"(?m)^[ \t]*(//(?!go:)|/?\* ).*")
         sources = self.copies | {name: name for name in names[:MODULES_MAX]}
         texts = {name: (self.folder / source).read_text("utf-8-sig", "replace") for name, source in sources.items()}
@@ -133,17 +144,18 @@ class Project:
             yield from ((path, found) for found in re.finditer(pattern, text, re.MULTILINE))
 
     def mentions(self, pattern: str) -> str:
-        """Return the first module that has a match, or ""."""
+        """Return the path of the first module that has a match of a regular expression, or ""."""
         return next((path for path, _ in self.search(pattern)), "")
 
     @cached_property
     def _requirements(self) -> str:
+        """The text of all files that may list requirements, without the parts for development."""
         if self.language == "go":
             return self.text("go.mod")
         return "\n".join(_NOT_INSTALLED.sub("", self.texts(pattern)) for pattern in _REQUIREMENT_FILES)
 
     def requires(self, *packages: str) -> bool:
-        """Return whether a list of requirements names one of the packages."""
+        """Return whether the project depends on one of the packages. For Node.js, devDependencies count too."""
         if self.language == "node":
             return any(name in self.package_table(key) for name in packages for key in ("dependencies", "devDependencies"))
         if self.language == "go":
@@ -160,6 +172,7 @@ def _bounded(text: str) -> str:
 def lists(text: str, *packages: str) -> bool:
     """Return whether the text of some Python requirements names one of the packages."""
     names = "|".join(map(re.escape, packages))
+    # The name must begin a line or a quoted string, outside a comment.
     return re.search(rf"""(?im)^(?:[^#\n]*["'])?[ \t]*({names})(?![\w.-])""", text.replace("_", "-")) is not None
 
 

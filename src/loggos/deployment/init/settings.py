@@ -1,8 +1,12 @@
-"""Decides which variables get a value and which a secret, and warns of Django's settings that will not work.
+"""Decides which environment variables get a value and which a secret, and checks Django's settings for production.
 
-A variable that the code reads gets a generated secret if it is a signing key, a usual value if its name shows one, or the value
-from the project's example file. Otherwise the user is asked for it if it is required. A variable's *purpose* is its name without
-the project's prefix (variables.py).
+This is a step of `loggos init`, which fills a `Draft` of the project's deployment file. A variable that the code reads gets a
+generated secret if it is a signing key, a usual value if its name suggests one, or the value from an example file such as
+.env.example. Otherwise the user is asked for it if it is required, or warned that it may be needed (`open_variables`).
+
+A variable's *purpose* is its name without the project's prefix, such as SECRET_KEY for SHOP_SECRET_KEY. FOR_DEVELOPERS matches
+the paths of modules that production does not use. `django_settings.extend` adds code to a generated module of settings, and
+returns whether that is possible.
 """
 
 from __future__ import annotations
@@ -18,20 +22,25 @@ from loggos.deployment.init.project import Project, module_name
 from loggos.deployment.init.variables import FOR_DEVELOPERS, Variable
 from loggos.fleet.rules.secret_variables import variable_problem
 
-# Any random value will do for these. Others, such as STRIPE_SECRET_KEY, come from elsewhere.
+# The names of keys and salts that only the application itself uses, so that any random value will do. Other keys, such as
+# STRIPE_SECRET_KEY, are issued by another service.
 _SIGNING_KEY: Final = re.compile(
     r"((DJANGO|FLASK|APP|JWT|SESSION|COOKIE|CSRF|(NEXT|BETTER_)?AUTH|ACCESS|REFRESH|TOKEN|SECURITY|RESET|PASSWORD|VERIFICATION)_)*"
     r"(SECRET(_?KEY)?|SIGNING_KEY)"
     r"|(SECURITY_PASSWORD|HASH(ING)?)_SALT|(JWT|SESSION)_KEY"
 )
-_OTHER_SERVICE: Final = re.compile(r"(?i)(stripe|aws|s3|minio|oauth|oidc|google|github|recaptcha)_")  # as a prefix
+# prefixes of such issued keys
+_OTHER_SERVICE: Final = re.compile(r"(?i)(stripe|aws|s3|minio|oauth|oidc|google|github|recaptcha)_")
 # Only the user knows the value of a variable with such a name, or with such an example.
 _USERS_OWN: Final = re.compile(
     r"SECRET|CREDENTIAL|(PASS|PASSWORD|PASSPHRASE|PWD|_PIN|TOKEN|KEY|DSN|_ID|SALT|HOST|USER|USERNAME)$"
 )
 _PLACEHOLDER: Final = re.compile(r"(?i)localhost|127\.0\.0\.1|example|your|^my[-_]|change|xxx|\.\.\.|[<{$@]|^$|^/|^dev|^local$")
+# The names of variables that hold the site's own URL.
 _OWN_ADDRESS: Final = re.compile(r"(SITE|BASE|APP|PUBLIC|FRONTEND|CLIENT|NEXTAUTH)_(URL|ROOT|HOST|ORIGIN)|ORIGIN")
+# An assignment of a literal secret key, in Django's settings or to a Flask application.
 _FIXED_KEY: Final = r"""^(SECRET_KEY|\w+\.secret_key|\w+\.config\[.SECRET_KEY.\]) *= *b?["'][^"']"""
+# A DEBUG setting that is True, or is true unless an environment variable is set.
 _DEBUG_BY_DEFAULT: Final = r"""^DEBUG *= *(True\b|.* not in os\.environ|.*, *(default *= *)?["']?(?i:true|1)["']?[,)]).*"""
 
 
@@ -39,10 +48,12 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
     """Provide or ask for the variables that the code needs. `examples` are the values in files such as .env.example."""
     for name, variable in variables.items():
         if variable.purpose.endswith(("ALLOWED_HOSTS", "TRUSTED_ORIGINS")):
-            draft.withdraw_secret(name)  # app.json asks for them, because it cannot know the host.
+            draft.withdraw_secret(name)  # Heroku's app.json asks the user for these, but the host is known here.
+        # Skip names that Loggos does not let a secret set, the host to listen on, and variables that are already provided.
         if variable_problem(name) or name == "HOST" or draft.has_variable(name):
             continue
         example = examples.get(name)
+        # A variable without a default is probably needed if the example file lists it, even if no read visibly fails without it.
         is_needed = variable.is_required or (variable.default is None and example is not None)
         if _SIGNING_KEY.fullmatch(variable.purpose) and not _OTHER_SERVICE.match(variable.prefix):
             draft.add_secret(name, is_generated=True)
@@ -70,7 +81,9 @@ def _check_secret_key(draft: Draft, project: Project, variables: dict[str, Varia
     has_key = any(_SIGNING_KEY.fullmatch(variable.purpose) for variable in variables.values())
     fixed = [path for path, _ in project.search(_FIXED_KEY) if not FOR_DEVELOPERS.search(path)]
     uses = [found[0] for path, found in project.search(r"(?<![\w.])SECRET_KEY\b") if not FOR_DEVELOPERS.search(path)]
-    is_replaceable = len(uses) == 1 and project.mentions(r"""^SECRET_KEY *= *["']""")  # No other setting is derived from it.
+    # The key can be overridden afterwards only if its assignment is its only mention, so that no other setting is derived from
+    # it.
+    is_replaceable = len(uses) == 1 and project.mentions(r"""^SECRET_KEY *= *["']""")
     if is_replaceable and django_settings.extend(draft, project, django_settings.KEY, "takes SECRET_KEY from a secret"):
         draft.add_secret("SECRET_KEY", is_generated=True)
     elif fixed and not has_key:
@@ -105,7 +118,8 @@ def _usual_value(draft: Draft, variable: Variable, is_needed: bool) -> str | Non
 
 
 def choose_django_settings(draft: Draft, project: Project) -> None:
-    """Name the settings for production, because manage.py usually takes those for development."""
+    """Set DJANGO_SETTINGS_MODULE if the project's default is unfit. manage.py usually takes the settings for development."""
+    # First choice: a module for production, if it seems complete. `add_variable` keeps the first value that it is given.
     for path in project.named(r"settings/prod(uction)?\.py|prod(uction)?_settings\.py|settings_prod(uction)?\.py")[:1]:
         module = module_name(path, django_root(project))
         assignments = project.search(r"\b(SECRET_KEY|ALLOWED_HOSTS) *=")
@@ -115,6 +129,7 @@ def choose_django_settings(draft: Draft, project: Project) -> None:
         else:
             advice = f"Complete it, and set DJANGO_SETTINGS_MODULE to {module}"
             draft.warnings.append(f"{path} is not used, because it lacks SECRET_KEY or ALLOWED_HOSTS. {advice}.")
+    # Second choice: if the default module is missing or there is none, the module that defines INSTALLED_APPS.
     defaults = django_settings.default_settings(project)
     known = [f".{module_name(path)}" for path in project.modules]
     missing = [module for module, _ in defaults if not any(name.endswith(f".{module}") for name in known)]
@@ -124,6 +139,7 @@ def choose_django_settings(draft: Draft, project: Project) -> None:
         draft.add_variable("DJANGO_SETTINGS_MODULE", module_name(path, django_root(project)), "the settings that are uploaded")
         if missing:
             draft.guesses.append(f"The settings {missing[0]} are missing, ignored or meant for tests, so others are used.")
+    # Third choice: if the entry points have different defaults, the module of the WSGI or ASGI entry point.
     served = {module for module, is_served in defaults if is_served}
     has_several_defaults = len({module for module, _ in defaults}) > 1
     if len(served) == 1 and has_several_defaults:
@@ -132,7 +148,10 @@ def choose_django_settings(draft: Draft, project: Project) -> None:
 
 
 def _leave_out_unused(draft: Draft, project: Project, defaults: list[str]) -> None:
-    """Forget the settings for production if nothing loads them, so that what they set and require misleads no guess."""
+    """Remove settings for production from `project.modules` if nothing loads them, so that they mislead no later guess.
+
+    `defaults` are the modules that the entry points load by default. Nothing is removed if the settings in use are uncertain.
+    """
     chosen = str(draft.get("defaults.env", "DJANGO_SETTINGS_MODULE"))
     used = [chosen] if chosen else defaults
     files = {module_name(path, django_root(project)): path for path in project.modules if not path.endswith("__init__.py")}
@@ -160,7 +179,7 @@ def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]
     lists = settings(r"^ALLOWED_HOSTS\b[^=\n]*= *\[([^\]]*)\]")
     allowed = [host for _, found in lists for host in re.findall(r"""["'](.+?)["']""", found[1])]
     if not allowed and debugging:
-        allowed = [".localhost"]  # as Django does
+        allowed = [".localhost"]  # In debug mode, Django allows localhost if the list is empty.
     is_allowed = any(host in ("*", draft.host) or (host[0] == "." and f".{draft.host}".endswith(host)) for host in allowed)
     if not lists or is_allowed or any(name.endswith("ALLOWED_HOSTS") for name in variables):
         return

@@ -1,8 +1,12 @@
-"""Gives a project the PostgreSQL and Redis that it expects, in the form that it expects, and looks after its local files.
+"""Gives a project the PostgreSQL and Redis that it expects, in the form that it expects, and keeps its local files.
 
-A project finds its database through variables: either *URLs* such as $DATABASE_URL, or *parts* such as $DB_HOST and $DB_USER.
-They are recognised by their names, or by their *hints*: the values that the project gives them for development. The fleet file
-then derives each from the variables that the database's table provides. A SQLite file is moved to a volume instead.
+This is a step of `loggos init`, which fills a `Draft` of the project's *fleet file*, the TOML file that tells Loggos what to run.
+A table such as [postgres.db] creates a database, and provides variables such as $DB_URL and $DB_HOST to the workloads.
+
+A project finds its database through its own variables: either *URLs* such as $DATABASE_URL, or *parts* such as $DB_HOST and
+$DB_USER. They are recognised by their names, or by their *hints*: the values that the project gives them for development. The
+fleet file then derives each from the provided variables. A SQLite file is moved to a *volume*, a persistent directory, instead.
+The `release` command runs once before each deployment, and usually migrates the database.
 """
 
 from __future__ import annotations
@@ -37,13 +41,16 @@ _REDIS_CLIENTS: Final = (
 # The beginning of the name of a variable about the main database.
 _DATABASE: Final = r"(?!\w*(?:TEST|MYSQL|MONGO|REDIS|SQLITE|REPLICA|VECTOR))(?:\w+_)?(?:DATABASE|DB|POSTGRES(?:QL)?|PG|SQL)_{0,2}"
 _URL: Final = re.compile(f"{_DATABASE}(A?SYNC_)?(URL|URI|DSN|SOURCE|CONNECTION_STRING)")
+# The name of a variable that selects the kind of database, such as DB_ENGINE.
 _ENGINE: Final = re.compile(r"DB|(\w+_)?(DB|DATABASE|SQL)_+(ENGINE|TYPE|DRIVER|DIALECT|CLIENT)")
+# Calls of dj-database-url, django-environ, environs and django-heroku that read $DATABASE_URL without naming it.
 _READS_DATABASE_URL: Final = r"""dj_database_url\.config\(|env\.(dj_)?db(_url)?\((?!\s*["'])|_heroku\.settings\("""
 # The endings of the variables for each part, by the name that the fleet gives that part.
 _PARTS: Final = {
     "HOST": "HOST|HOSTNAME|SERVER", "PORT": "PORT", "USER": "USER|USERNAME", "PASSWORD": "PASS|PASSWORD|PWD",
     "NAME": "NAME|DB|DATABASE", "TLS_MODE": "SSL_?MODE",
 }  # fmt: skip
+# Signs that the code uses SQLite: Django's backend, a URL, a call that opens a file, or the name of a driver.
 _SQLITE: Final = r"""backends\.sqlite3|sqlite(\+\w+)?:///|sqlite3?\.(connect|Open|Database)\(|["'](better-)?sqlite3?["']"""
 # The name of SQLite's file: in Django's settings, below BASE_DIR, or else in a URL or a call.
 _SQLITE_FILE: Final = (
@@ -51,27 +58,36 @@ _SQLITE_FILE: Final = (
     r"""|(?:sqlite(?:\+\w+)?:///|(?:connect|Open|Database)\((?:"sqlite3?", *)?["'])"""
     r"""(?:\./)?([\w-][\w./-]*\.(?:db|sqlite3?))["'?]"""
 )
+# The name of a variable with the path of a SQLite file, such as DB_PATH.
 _SQLITE_VARIABLE: Final = re.compile(r"(?!MYSQL|POSTGRES|\w*GEO|\w*TEST)(\w+_)?(SQLITE|DB|DATABASE)_(PATH|FILE|LOCATION)")
+# Code that creates the tables only when a user runs it: near the start of a `__main__` block, or in a command such as init-db.
 _MANUAL_SCHEMA: Final = (
     r"""^if __name__ == .*\n(?:[ \t].*\n|\n){0,8}?.*(create_all|init_db|create_tables)\(|command\(["']init.?db"""
 )
 
 
 def add_storage(draft: Draft, root: Project, project: Project, variables: dict[str, Variable], hints: dict[str, str]) -> None:
-    """Provide the variables of databases. `hints` are the values that the project gives them for development."""
+    """Add the databases and volumes that the project needs to the draft, or warn of what cannot be provided.
+
+    `root` is the repository, and `project` is the server's folder. `variables` are those that the code reads.
+    """
     compose = root.texts(*COMPOSE_FILES) + project.texts(*COMPOSE_FILES)
+    # The project is deployed with PostgreSQL elsewhere if Heroku's app.json has asked for its URL, or if Compose runs it.
     is_deployed_with = bool(draft.withdraw_secret("DATABASE_URL") or re.search(r"(?m)^\s*image:.*\bpostg(res|is)", compose))
     implies_url = bool((is_deployed_with and project.has("app.json")) or project.mentions(_READS_DATABASE_URL))
     urls, parts = _database_variables(variables, hints, implies_url=implies_url)
     has_driver = project.requires(*_POSTGRES_DRIVERS) or project.mentions(r'provider *= *"postgres|gorm.io/driver/postgres')
+    # An example or a default that is a PostgreSQL URL is evidence too. For Python, a missing driver can then be added.
     is_shown_with = any(_leads_to("postgres", variable, hints) for variable in variables.values())
     can_add_driver = (is_deployed_with or is_shown_with) and project.language == "python"
     other = next((name for name, drivers in _OTHER_DATABASES.items() if project.requires(*drivers)), "")
     sqlite = next((path for path, _ in project.search(_SQLITE) if not FOR_DEVELOPERS.search(path)), "")
+    # Tables probably get created if there is a release command, or if the server runs as a script, with its `__main__` block.
     has_tables = draft.get("application", "release") or "python " in str(draft.get(f"service.{WEB}", "command"))
     folder_variable = data_folders.variable(project, variables)
     has_address = bool(urls) or "HOST" in parts.values()
     may_use_postgres = has_driver or can_add_driver or not (other or sqlite)
+    # Prefer PostgreSQL if a variable can point the code at it, unless the project clearly uses only another database.
     if has_address and may_use_postgres:
         name = "postgres" if "service.db" in draft.tables else "db"
         written = dict(re.findall(r"(\w+)[=:] *[\"']?(postgres\S*://)", compose)) | hints
@@ -82,7 +98,8 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
         _choose_engine(draft, project, variables)
     elif sqlite:
         if any(re.fullmatch("(SQLITE|DB|DATABASE)_PATH", variable.purpose) for variable in variables.values()):
-            urls = [name for name in urls if name not in variables or variables[name].default]  # The others are for servers.
+            # The file has its own variable, so a URL without a default is meant for a database server, and stays unset.
+            urls = [name for name in urls if name not in variables or variables[name].default]
         names = urls + [name for name in variables if _SQLITE_VARIABLE.fullmatch(name) and name != folder_variable]
         _keep_sqlite(draft, project, sqlite, names, folder_variable)
     elif other:
@@ -90,6 +107,7 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
         for name in [*urls, *(name for name in variables if re.fullmatch(r"MONGO\w*_UR[IL]", name))]:
             draft.add_secret(name)
     elif project.mentions(r"django\.db\.backends\.postgresql") and _is_redirected(draft, project):
+        # Django's settings name a fixed PostgreSQL server, which generated settings override.
         _with_driver(draft, project, {})
         _add_postgres(draft, project, "db", {}, {f"DB_{part}": part for part in _PARTS})
     elif has_driver:
@@ -104,7 +122,7 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
 def _database_variables(
     variables: dict[str, Variable], hints: dict[str, str], *, implies_url: bool
 ) -> tuple[list[str], dict[str, str]]:
-    """Return the variables with the main database's URL, and those with its parts, each with the part that it holds.
+    """Return the names of the variables with the main database's URL, and a map from the other names to their keys in _PARTS.
 
     With `implies_url`, a library or a platform uses $DATABASE_URL, although the code may not name it.
     """
@@ -152,16 +170,17 @@ def _is_redirected(draft: Draft, project: Project) -> bool:
 
 
 def _leads_to(scheme: str, variable: Variable, hints: dict[str, str]) -> bool:
-    """Return whether a variable's example or default is a URL of some kind, whatever its name."""
+    """Return whether a variable's hint or default is a URL with this scheme. Names with TEST, REPLICA or TLS do not count."""
     is_url = re.match(rf"{scheme}[\w+]*://", hints.get(variable.name) or variable.default or "")
     return bool(is_url) and not re.search("TEST|REPLICA|TLS", variable.name)
 
 
 def _scheme(project: Project, example: str) -> str:
-    """Return the scheme with which the code accepts a URL."""
+    """Return the URL scheme that the project's code accepts for PostgreSQL. `example` is a URL that the project gives, or ""."""
+    # Find code that changes a URL's scheme with `replace`, which projects do because SQLAlchemy rejects Heroku's "postgres".
     rewrites = [found[0] for _, found in project.search(r"""replace\(\s*[^\n]*\s*["'](postgres[\w+]*|ql)(://)?["']""")]
     if any(re.search(r"""\(\s*["'](postgres|://)["']|["']postgres://["'], *["']postgresql\+""", rewrite) for rewrite in rewrites):
-        return "postgres"  # The code repairs Heroku's URLs, in a way that spoils or misses any other.
+        return "postgres"  # The replacement expects exactly this scheme, and would corrupt or miss any other.
     if rewrites:
         return "postgresql"
     if project.requires(*_SQLALCHEMY):
@@ -176,7 +195,10 @@ def _scheme(project: Project, example: str) -> str:
 
 
 def _with_driver(draft: Draft, project: Project, schemes: dict[str, str]) -> dict[str, str]:
-    """Add the drivers that production lacks, and return the schemes with which SQLAlchemy takes them."""
+    """Add the PostgreSQL drivers that production lacks, and return `schemes` (by variable) with any driver that SQLAlchemy needs.
+
+    The driver is the one that a scheme names, or else one that the code names, or else the usual one for the project's ORM.
+    """
     named = [scheme.partition("+")[2] for scheme in schemes.values()]
     if not any(named):
         if packages.is_installed(project, *_POSTGRES_DRIVERS):
@@ -187,7 +209,7 @@ def _with_driver(draft: Draft, project: Project, schemes: dict[str, str]) -> dic
             named = ["asyncpg"]
         else:
             named = ["psycopg" if project.requires("psycopg") else "psycopg2"]
-        if project.requires(*_SQLALCHEMY):  # Its default driver depends on its version.
+        if project.requires(*_SQLALCHEMY):  # Name the driver, because SQLAlchemy's default depends on its version.
             schemes = {url: f"{scheme}+{named[0]}" if scheme == "postgresql" else scheme for url, scheme in schemes.items()}
     for driver in sorted(_PYTHON_DRIVERS.keys() & set(named)):
         packages.require(draft, project, _PYTHON_DRIVERS[driver], driver)
@@ -205,24 +227,29 @@ def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, 
         path = "" if schemes else project.mentions(r"\b5432\b")
         if path:
             draft.warnings.append(f"{path} names the port 5432, but the database has another: make it read $PGPORT.")
-    # Postgres.js 3 sends `sslrootcert` to the server as a setting, and ignores $PGSSLMODE. So the relay must add its TLS.
+    # Postgres.js 3 sends `sslrootcert` to the server as a setting, and ignores $PGSSLMODE. So it gets a URL without TLS options,
+    # and the *relay*, the node's local proxy through which clients reach the database, adds TLS.
     leaves_tls_to_relay = project.language == "node" and project.requires("postgres")
     for variable, scheme in schemes.items():
         login = "${X_USER}:${X_PASSWORD}@${X_ADDRESS}/${X_NAME}".replace("X_", f"{prefix}_")
-        is_plain = scheme == "postgresql" and not project.requires("asyncpg")  # SQLAlchemy's asyncpg rejects sslmode.
+        # The provided URL has the scheme "postgresql" and TLS options. It is rebuilt from its parts for another scheme, and for
+        # asyncpg, which rejects `sslmode` under SQLAlchemy.
+        is_plain = scheme == "postgresql" and not project.requires("asyncpg")
         values[variable] = f"${{{prefix}_URL}}" if is_plain else f"{scheme}://{login}"
         if leaves_tls_to_relay:
             values[variable] = f"{scheme}://{login}"
-        elif scheme == "postgres" and project.language == "node":  # Its drivers read only this URL's certificate.
+        elif scheme == "postgres" and project.language == "node":
+            # Node's drivers take the CA's certificate only from the provided URL.
             values[variable] = f"${{{prefix}_URL}}"
     for variable, value in values.items():
         draft.provide(variable)
+        # Skip a variable that the database already provides under the same name.
         if value != f"${{{variable}}}" and (variable, value) != ("DATABASE_URL", f"${{{prefix}_URL}}"):
             draft.add_variable(variable, value)
     uses_parts = any(value != f"${{{prefix}_URL}}" for value in values.values())
     if uses_parts and not leaves_tls_to_relay:
         draft.add_variable("PGSSLMODE", f"${{{prefix}_TLS_MODE}}", "the driver verifies the server on a secured cluster")
-        if project.language != "node":  # which finds the CA in $NODE_EXTRA_CA_CERTS
+        if project.language != "node":  # Node.js finds the CA in $NODE_EXTRA_CA_CERTS.
             draft.add_variable("PGSSLROOTCERT", f"${{{prefix}_CA_FILE}}")
     other = f"To keep another database, remove it, also from `uses`, delete the lines with ${{{prefix}_…}}, and set secrets"
     draft.guesses.append(
@@ -247,7 +274,11 @@ def _choose_engine(draft: Draft, project: Project, variables: dict[str, Variable
 
 
 def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str], folder_variable: str) -> None:
-    """Put the file on a volume if its place is certain. Only the service has that file, so it runs the migrations itself."""
+    """Put the SQLite file on a volume of the web service if its place is certain, and warn the user in any case.
+
+    `path` is the module that uses SQLite, `names` are the variables that locate the file, and `folder_variable` is the variable
+    for the project's data folder, or "". Only the web service sees the file, so the release command moves into that service.
+    """
     table = f"service.{WEB}"
     steps = _sqlite_variable_steps(draft, project, names) if names else _sqlite_link_steps(project, path)
     if steps and table in draft.tables:
@@ -268,7 +299,10 @@ def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str], fo
 
 
 def _sqlite_variable_steps(draft: Draft, project: Project, names: list[str]) -> list[str]:
-    """Return the steps that point these variables at files on the volume. All URLs, and the shortest name, share one file."""
+    """Return the shell commands that point the variables `names` at files on the volume.
+
+    All URLs, and the path variable with the shortest name, mean the main database. Each other variable gets a file of its own.
+    """
     steps = []
     for name in names:
         is_url = not _SQLITE_VARIABLE.fullmatch(name)
@@ -291,7 +325,7 @@ def _sqlite_link_steps(project: Project, path: str) -> list[str]:
     steps = []
     if folder := posixpath.dirname(file):
         steps.append(f"mkdir -p {shlex.quote(folder)}")
-    if file in project.named(".*"):  # The project brings a first version of it.
+    if file in project.named(".*"):  # The project includes an initial database, which is copied to the volume once.
         steps.append(f"(test -e {kept} || cp {shlex.quote(file)} {kept})")
     steps.append(f"ln -sf {kept} {shlex.quote(file)}")
     return steps
@@ -304,9 +338,10 @@ def _sqlite_path(project: Project, path: str) -> str:
         return ""
     below_base_dir, relative = named.groups()
     if relative and re.search(r"(?im)^flask.sqlalchemy *(==2|<3|~=2)", project.texts("requirements.txt")):
-        return posixpath.join(posixpath.dirname(path), relative)  # Before version 3, a path starts at the application's module.
+        # Before version 3, Flask-SQLAlchemy resolves a relative path from the application's module, and later from instance/.
+        return posixpath.join(posixpath.dirname(path), relative)
     if relative:
-        return f"instance/{relative}" if project.requires("flask-sqlalchemy") else relative  # where it puts a relative path
+        return f"instance/{relative}" if project.requires("flask-sqlalchemy") else relative
     base = re.search(r"(?m)^BASE_DIR *=.*__file__.*", project.modules[path])
     levels = len(re.findall(r"\.parent\b|dirname", base[0])) if base else 0  # by which BASE_DIR is above the module
     names = path.split("/")
@@ -314,11 +349,16 @@ def _sqlite_path(project: Project, path: str) -> str:
 
 
 def _add_redis(draft: Draft, project: Project, variables: dict[str, Variable], hints: dict[str, str], images: str) -> None:
-    """Propose a Redis if the code or app.json needs its URL, a requirement needs a server, or Compose runs one."""
+    """Propose a Redis if the code or app.json needs its URL, a requirement needs a server, or Compose runs one.
+
+    `images` has the names of the images in the Compose file.
+    """
     urls = [name for name in variables if re.fullmatch(r"(?!TEST|.*TLS)(\w+_)?REDIS\w*_(URL|URI|DSN|CONNECTION_?STRING)", name)]
     urls += [name for name, variable in variables.items() if name not in urls and _leads_to("redis", variable, hints)]
     is_read = bool(draft.withdraw_secret("REDIS_URL") or urls)
     is_needed = is_read or project.requires(*_REDIS_CLIENTS) or re.search(r"\b(redis|valkey)(?![\w/-])", images)
+    # These are Celery's variables for its broker and results. They get Redis's URL, unless the project has another broker, in
+    # which case the user is asked for them.
     queues = [name for name in variables if re.fullmatch(r"(CELERY_)?(BROKER_URL|RESULT_BACKEND)|CELERY_BROKER", name)]
     if not is_needed or draft.get("defaults.env", "REDIS_URL") or "rabbitmq" in images:
         for variable in queues:

@@ -1,5 +1,8 @@
 """Gives django-storages a bucket, and makes those prefixes public to which the project writes links without a signature.
 
+This is a step of `loggos init`, which fills a `Draft` of the project's deployment file. The bucket is in Loggos's own S3 service,
+and browsers reach it through Loggos's HTTP proxy.
+
 A *storage* is one configured S3 backend of django-storages. Its options are read from the syntax trees of the project's modules,
 since no code of the project is run. A browser can open an unsigned link only if anyone may read the object. So the location of
 such a storage becomes public, unless a private storage is stored within it.
@@ -19,26 +22,29 @@ from loggos.deployment.init.draft import PROXY_PORT, Draft
 from loggos.deployment.init.project import Project
 
 Expressions = dict[str, ast.expr]
-Storage = dict[str, object]  # its options, where `...` is a value that only running the code would give
+Storage = dict[str, object]  # a storage's options, where `...` stands for a value that only running the code would give
 
-_SETTINGS: Final = {  # from which django-storages takes the options that a storage leaves open
+# For each option of a storage, the Django setting from which django-storages takes its default.
+_SETTINGS: Final = {
     "querystring_auth": "AWS_QUERYSTRING_AUTH",
     "custom_domain": "AWS_S3_CUSTOM_DOMAIN",
     "cloudfront_key": "AWS_CLOUDFRONT_KEY",
     "default_acl": "AWS_DEFAULT_ACL",
     "location": "AWS_LOCATION",
 }
-_STOCK: Final = {  # its classes, with the options that they set
+# The S3 storage classes of django-storages itself, with the options that they set.
+_STOCK: Final = {
     **{name: Expressions() for name in ("S3Storage", "S3Boto3Storage", "S3BotoStorage")},
     **{name: Expressions(querystring_auth=ast.Constant(False)) for name in ("S3StaticStorage", "S3ManifestStaticStorage")},
 }
 _VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_STORAGE_BUCKET_NAME")
+# The folders in which the CMS Wagtail keeps images. Only these become public, because its documents may be private.
 _WAGTAIL_FOLDERS: Final = ("avatar_images/", "images/", "original_images/")
 _SERVE_DOCUMENTS: Final = '\nWAGTAILDOCS_SERVE_METHOD = "serve_view"\n'
 
 
 def add_bucket(draft: Draft, project: Project) -> None:
-    """Add the bucket's keys, if the project stores files in S3."""
+    """Add a bucket to the draft if the project stores files in S3, with a public URL and prefixes if it writes unsigned links."""
     if not project.mentions(r"storages\.backends\.s3"):
         return
     bucket = f"{draft.name.lower().replace('_', '-')}-uploads"
@@ -64,7 +70,10 @@ def add_bucket(draft: Draft, project: Project) -> None:
 
 
 def add_aliases(draft: Draft, project: Project) -> None:
-    """Pass the bucket's variables on under the names of cookiecutter-django. Only a workload with `uses` expands them."""
+    """Also provide the bucket's variables with the prefix DJANGO_, under which projects from cookiecutter-django read them.
+
+    This needs the key `uses`, because Loggos expands references such as ${NAME} only in a workload that has that key.
+    """
     if not (draft.get("defaults", "bucket") and draft.get("defaults", "uses")):
         return
     for name in _VARIABLES:
@@ -82,7 +91,7 @@ def _public_prefixes(draft: Draft, project: Project, storages: list[Storage]) ->
             draft.warnings.append(f"A storage writes unsigned links, but its location is unknown or has private files. {advice}.")
         elif project.mentions(r"""["']wagtail\.(images|documents)["']""") and "static" not in prefix:
             public.update(prefix + folder for folder in _WAGTAIL_FOLDERS)
-            # Otherwise Wagtail checks a visitor's rights, and then redirects to an unsigned link.
+            # Wagtail must serve documents itself. By default it checks a visitor's rights and then redirects to an unsigned link.
             is_served = project.mentions(r"WAGTAILDOCS_SERVE_METHOD.*serve_view")
             if not (is_served or django_settings.extend(draft, project, _SERVE_DOCUMENTS, "serves Wagtail's private documents")):
                 draft.warnings.append(f"Wagtail's documents stay private. To serve them, set {_SERVE_DOCUMENTS.strip()}.")
@@ -116,12 +125,18 @@ def _storages(project: Project) -> Iterator[Storage]:
     defaults = {option: names[setting] for option, setting in _SETTINGS.items() if setting in names}
     for explicit in _definitions(nodes):
         storage = {option: _value(expression, names) for option, expression in (defaults | explicit).items()}
-        # Projects whose bucket is public by its policy also have AWS_DEFAULT_ACL = "private".
+        # Only a storage's own ACL marks it as private. The global AWS_DEFAULT_ACL = "private" proves nothing, because projects
+        # whose bucket is public by its policy have that setting too.
         yield storage | {"is_private": "default_acl" in explicit and storage["default_acl"] == "private"}
 
 
 def _definitions(nodes: list[ast.AST]) -> Iterator[Expressions]:
-    """Yield the options of each entry of STORAGES, call and dotted name of a storage class, and of each unused subclass."""
+    """Yield the options, as syntax trees, of each S3 storage that the `nodes` define.
+
+    A storage is a call of a storage class, a string that names such a class (as in Django's STORAGES), or a subclass that is
+    never named in either way.
+    """
+    # Collect the options of each storage class, including those that the project's subclasses inherit.
     classes = dict(_STOCK)
     used = set(_STOCK)
     for node in nodes:
@@ -130,6 +145,7 @@ def _definitions(nodes: list[ast.AST]) -> Iterator[Expressions]:
         if bases := [name for name in map(_last_name, node.bases) if name in classes]:
             classes[node.name] = classes[bases[0]] | _assigned(list(ast.walk(node)))
             used.update(bases)
+    # Map the BACKEND node of each entry of STORAGES to its OPTIONS.
     options = {entry["BACKEND"]: entry.get("OPTIONS") for entry in map(_items, nodes) if "BACKEND" in entry}
     for node in nodes:
         if not isinstance(node, ast.Call | ast.Constant):
@@ -155,7 +171,7 @@ def _assigned(nodes: list[ast.AST]) -> Expressions:
 
 
 def _items(node: ast.AST, names: Expressions | None = None) -> Expressions:
-    """Return the items of a dict, which may be one of `names` or unpack them, or the keyword arguments of a call."""
+    """Return the items of a dict literal, or the keyword arguments of a call. Variables are resolved through `names`."""
     if names and isinstance(node, ast.Name):
         return _items(names.get(node.id, node))
     items: Expressions = {}
@@ -175,6 +191,7 @@ def _value(node: ast.expr, names: Expressions) -> object:
     if name and name in names:
         others = {other: expression for other, expression in names.items() if other != name}  # so that a cycle ends
         return _value(names[name], others)
+    # A read of the environment, such as os.getenv(...) or config(...), gives its default, or None without one.
     if isinstance(node, ast.Call | ast.Subscript) and re.match(r"[\w.]*(env|config)", ast.unparse(node)):
         arguments = node.args if isinstance(node, ast.Call) else []
         positional_default = arguments[1] if len(arguments) > 1 else None

@@ -1,4 +1,7 @@
-"""Finds the environment variables that a project's code reads, and the examples that it gives for them.
+"""Finds the environment variables that a project's code reads, and the examples that the project gives for them.
+
+`loggos init` uses the result to decide which values, secrets and databases a deployment needs. A *read* is one place in the code
+that reads a variable. A variable is *required* if the program would fail without it.
 
 No code of the project is run. Python's modules are parsed, which shows defaults, the fields of pydantic's settings, and whether a
 read always happens. In all languages, regular expressions then find the usual ways to read a variable.
@@ -19,7 +22,7 @@ from dotenv.parser import parse_stream
 from loggos.deployment.init.project import Project
 from loggos.fleet.rules.secret_variables import is_variable
 
-_CONTEXT_CHARS: Final = 200  # of the line before and after a read, in which a default or a demand is looked for
+_CONTEXT_CHARS: Final = 200  # how much of the line before and after a read is searched for a default, or for "required"
 # The paths of modules that production does not use.
 FOR_DEVELOPERS: Final = re.compile(
     r"^(?!.*\b(auth|storages?|backends|providers)/)"  # where "local" is one of several kinds
@@ -30,13 +33,19 @@ EXAMPLE_FILES: Final = tuple(
 )
 COMPOSE_FILES: Final = ("compose.y*ml", "docker-compose.y*ml")
 _NAME: Final = r"([A-Z][A-Z0-9_]+)"
-# os.environ, django-environ, environs, python-decouple, Starlette, and a project's own functions such as env_bool
+# The functions that read a variable: those of os.environ, django-environ, environs, python-decouple and Starlette, and a
+# project's own, such as env_bool.
 _PYTHON_READER: Final = re.compile(r"(\w+\.)*\w*env\w*(\.\w+)?|(decouple\.)?config(\.\w+)?", re.IGNORECASE)
-_RAISING_READER: Final = re.compile(r"env(\.(?!get)\w+)?|(decouple\.)?config")  # those that fail without a value or a default
-# What follows a read that has a default. Its group is that default, if it is a string.
+# The readers that raise an error if the variable is unset and has no default.
+_RAISING_READER: Final = re.compile(r"env(\.(?!get)\w+)?|(decouple\.)?config")
+# The text after a variable's name if the read has a default: `||`, `??` or a second argument. The group is that default, if it is
+# a string.
 _FALLBACK: Final = r"""(?:["']\]?!? *(?:\|\||\?\?|,)|!? *(?:\|\||\?\?))\s*(?:["'`]([^"'`\n]*)|(?=\S))"""
-_SCHEMA: Final = r"(?:(?:z|Joi)\b|(?:str|num|bool|port|host|url)\()"  # Zod, Joi and envalid
+_SCHEMA: Final = r"(?:(?:z|Joi)\b|(?:str|num|bool|port|host|url)\()"  # the start of a field's rule in Zod, Joi or envalid
+# What precedes a name in JavaScript: `env.`, `env[`, `env.get(`, a helper such as `getEnv(`, or `config.get(`.
 _NODE_READER: Final = r"\b[eE]nv\w*(?:\.get\(|\.|\[|\()|[a-z]Env\w*\(|[cC]onfig\w*\.get\w*(?:<\w+>)?\("
+# A read in each language, whose only group is the variable's name. JavaScript's also matches a key of a schema, and Go's matches
+# a call, a struct tag, or a key of a map.
 _PATTERNS: Final = {
     "python": rf"""(?:env\w*(?:\.\w+)?[(\[]|(?<!\.)config(?:\.\w+)?[(\[])\s*["']{_NAME}(?=["'])""",
     "node": rf"""(?:{_NODE_READER}|^\s+(?=\w+: *{_SCHEMA}))["']?{_NAME}\b""",
@@ -51,8 +60,8 @@ class Variable(NamedTuple):
     path: str
     is_required: bool = False  # The code fails without it.
     default: str | None = None
-    prefix: str = ""  # with which the project, or a class of settings, begins its names
-    is_json: bool = False
+    prefix: str = ""  # what the project, or a class of settings, puts before all of its names, such as "SHOP_"
+    is_json: bool = False  # The code parses the value as a JSON list, as pydantic does.
 
     @property
     def purpose(self) -> str:
@@ -66,7 +75,8 @@ def read_variables(project: Project) -> dict[str, Variable]:
     if project.language == "python":
         with suppress(RecursionError):  # The patterns below still find the names.
             reads += _python_variables(project)
-    reads += _matched_variables(project)  # also for a later Python's syntax
+    # The patterns also cover Python modules whose syntax is too recent for this interpreter.
+    reads += _matched_variables(project)
     reads += _unpacked_variables(project)
     variables: dict[str, Variable] = {}
     for read in reads:
@@ -85,6 +95,8 @@ def _matched_variables(project: Project) -> Iterator[Variable]:
         line_start = match.string.rfind("\n", 0, match.start()) + 1
         before = match.string[line_start : match.start()][-_CONTEXT_CHARS:]
         line = match.string[match.start() : match.end() + _CONTEXT_CHARS].partition("\n")[0]
+        # Outside Python, a variable is required if its line has "required", getOrThrow or a Zod rule, and nothing makes it
+        # optional.
         is_demanded = re.search(r"\brequired\b|OrThrow|: *z\.", line) and not re.search(r"(?i)default|optional|false", line)
         is_required = project.language != "python" and bool(is_demanded)
         default = None
@@ -110,7 +122,10 @@ def read_examples(project: Project, *patterns: str) -> dict[str, str]:
 
 
 def declared_variables(project: Project, root: Project) -> dict[str, Variable]:
-    """Return the names that the code has as a string, if Compose or an example sets them, or in settings for development."""
+    """Return further names that are probably variables, although no read of them was recognised.
+
+    Each occurs as a string in the code. Either Compose or a .env file sets it, or the string is in settings for development.
+    """
     texts = "\n".join(part.texts(".env", *EXAMPLE_FILES, *COMPOSE_FILES) for part in (root, project))
     names = set(re.findall(rf"(?m)^[ \t#-]*{_NAME}[=:]", texts))
     declared = {}
@@ -136,7 +151,9 @@ def _python_variables(project: Project) -> Iterator[Variable]:
     yield from _settings_fields(trees)
     defaults = _scheme_defaults(trees)
     for path, tree in trees.items():
+        # If the module defines `env` or `config` itself, it is unknown whether those fail for a missing variable.
         has_library = not re.search(r"(?m)^def (env|config)\(", project.modules[path])
+        # A read is *certain* if it runs whenever the server starts. Reads in scripts and management commands never are.
         for node, is_certain in _walk(tree, is_certain=not re.search(r"(^|/)(scripts|commands)/", path)):
             if variable := _read_at(node, path, has_library):
                 default = defaults.get(variable.name, variable.default)
@@ -157,12 +174,13 @@ def _scheme_defaults(trees: dict[str, ast.Module]) -> dict[str | None, str]:
 
 
 def _is_demanded(node: ast.AST) -> bool:
+    """Return whether a node is a call with `required=True` or `mandatory=True`."""
     keywords = node.keywords if isinstance(node, ast.Call) else []
     return any(keyword.arg in ("required", "mandatory") and _literal(keyword.value) == "True" for keyword in keywords)
 
 
 def _walk(tree: ast.AST, *, is_certain: bool) -> Iterator[tuple[ast.AST, bool]]:
-    """Yield each node, and whether an import of the module always evaluates it."""
+    """Yield each node, and whether an import of the module always evaluates it. Of a branch, only the condition always runs."""
     pending = [(tree, is_certain)]
     while pending:
         node, is_certain = pending.pop()
@@ -185,6 +203,7 @@ def _read_at(node: ast.AST, path: str, has_library: bool) -> Variable | None:
         return None
     name = _literal(node.args[0]) if node.args else ""
     given = [*node.args[1:2], *(keyword.value for keyword in node.keywords if keyword.arg == "default")]
+    # A type as the second argument, as in `env("NAME", int)`, is a conversion and not a default.
     default = next((_literal(argument) for argument in given if _dotted(argument) not in ("bool", "int", "str", "list")), None)
     is_required = has_library and _RAISING_READER.fullmatch(reader) is not None
     is_read = re.fullmatch(_NAME, name) and not reader.startswith("config.get")
@@ -195,6 +214,7 @@ def _settings_fields(trees: dict[str, ast.Module]) -> Iterator[Variable]:
     """Yield the fields of pydantic's BaseSettings and of its subclasses."""
     pending = [(path, node) for path, tree in trees.items() for node in tree.body if isinstance(node, ast.ClassDef)]
     classes = {node.name: node for _, node in pending}
+    # The options of each known settings class, by name. Each pass of the loop adds the classes that derive from a known one.
     options: dict[str, dict[str, str]] = {"BaseSettings": {}}
     while ready := [(path, node) for path, node in pending if any(_base(base) in options for base in node.bases)]:
         for path, node in ready:
@@ -207,7 +227,10 @@ def _settings_fields(trees: dict[str, ast.Module]) -> Iterator[Variable]:
 
 
 def _fields(model: ast.ClassDef, path: str, options: dict[str, str], classes: dict[str, ast.ClassDef]) -> Iterator[Variable]:
-    """Yield the variables of a class. A field whose type is one of the project's `classes` may stand for that one's."""
+    """Yield the variables of a pydantic settings class.
+
+    If the class has an `env_nested_delimiter`, a field whose type is one of the project's `classes` yields that class's fields.
+    """
     others = {name: other for name, other in classes.items() if other is not model}
     for node in model.body:
         variable = _field(node, path, options) if isinstance(node, ast.AnnAssign) else None
@@ -239,6 +262,7 @@ def _field(node: ast.AnnAssign, path: str, options: dict[str, str]) -> Variable 
     name = alias or prefix + name
     is_json = re.search(r"(?i)\b(list|set|tuple)\b", annotation) is not None and "NoDecode" not in annotation
     default = None if value is None else _literal(value)
+    # A field whose type is a nested group of settings is not itself a required variable.
     is_required = value is None and not re.search(r"\bOptional\b|\bNone\b|Settings$|Config$", annotation)
     if options.get("case_sensitive") != "True":
         name = name.upper()
@@ -254,8 +278,10 @@ def _dotted(node: ast.AST) -> str:
 
 
 def _base(node: ast.AST) -> str:
+    """Return the last part of a dotted name, such as "Field" for pydantic.Field."""
     return _dotted(node).rpartition(".")[2]
 
 
 def _literal(node: ast.AST) -> str:
+    """Return a constant's value as text, or "" for None and for any other node."""
     return str(node.value) if isinstance(node, ast.Constant) and node.value is not None else ""

@@ -1,7 +1,8 @@
-"""Answers a search from an application's topic, for the entries that their node cannot provide.
+"""Searches the copy of an application's logs that is in a Kafka topic, for entries that their own node cannot provide.
 
-Each node copies an application's log entries into its own partition of that topic (shipper.py). The partition's number is the
-node's id less 1. Kafka's client blocks, so it runs in threads.
+Each node *ships*, or copies, an application's log entries into its own partition of the application's topic, so that they outlast
+the node. The partition's number is the node's id less 1. This module runs in a node's *agent*, which serves log searches. Kafka's
+client blocks, so it runs in threads.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-NODES_S: Final = 0.8  # within the second that a search waits for `nodes`
-SEARCHES_MAX: Final = 4  # at a time, each in a thread
-# While a partition changes its leader, or retention deletes what is being read.
+NODES_S: Final = 0.8  # the timeout of `nodes`, for which a search waits only 1 s
+SEARCHES_MAX: Final = 4  # the most concurrent searches, each of which takes a thread
+# The errors after which a read is retried. They occur while a partition changes its leader, or retention deletes what is read.
 _TRANSIENT: Final = (Code.LEADER_NOT_AVAILABLE, Code.NOT_LEADER_OR_FOLLOWER, Code.OFFSET_NOT_AVAILABLE, Code.OFFSET_OUT_OF_RANGE)
 
 
 class TopicArchive:
-    """The `LogArchive` of a cluster that serves streams. In any other cluster, it has no entries."""
+    """Gives a log search access to the topics. In a cluster that runs no Kafka brokers, it has no entries."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
@@ -50,7 +51,8 @@ class TopicArchive:
         asking = _in_thread(self._agent, self._threads, lambda kafka: _nodes(kafka, query.application, present))
         try:
             return await with_timeout(asking, NODES_S)
-        except (LoggosError, OSError):  # A read, which has more time, then finds the entries or says why it cannot.
+        except (LoggosError, OSError):
+            # Assume that all present nodes have entries. `read` has more time, and then finds the entries or says why it cannot.
             return present
 
     async def read(self, query: Query, node: int) -> Page:
@@ -63,7 +65,10 @@ class TopicArchive:
 
 
 async def has_log_topic(agent: Agent, application: str) -> bool:
-    """Return whether an application has a topic of logs. The leader deletes that of a removed one. Raises LoggosError."""
+    """Return whether an application has a topic of logs. Raises LoggosError.
+
+    The cluster's leader deletes the topic after the application is removed, and this shows whether that has happened.
+    """
 
     def check(kafka: Kafka) -> bool:
         from loggos.client.kafka_admin import topic_schema
@@ -76,6 +81,7 @@ async def has_log_topic(agent: Agent, application: str) -> bool:
 
 
 def _in_thread(agent: Agent, threads: ThreadPoolExecutor | None, work: Callable[[Kafka], T]) -> asyncio.Future[T]:
+    """Run `work` with a fresh Kafka client in one of `threads`, or in the event loop's default executor if that is None."""
     addresses = broker_addresses(agent)
 
     def run() -> T:
@@ -95,6 +101,7 @@ def _nodes(kafka: Kafka, application: str, present: Collection[int]) -> list[int
 
     topic = find_topic(kafka, application)
     partitions = topic.partitions if topic is not None else ()
+    # Only the partitions of removed nodes are checked. An empty range of offsets is false.
     held = offset_ranges(kafka, [partition for partition in partitions if partition.number + 1 not in present])
     return [partition.number + 1 for partition in partitions if partition.key not in held or held[partition.key]]
 
@@ -107,6 +114,7 @@ def _read(kafka: Kafka, query: Query, node: int) -> Page:
     if topic is None or len(topic.partitions) < node:
         return Page(failure="it has copied no entries to a topic")
     page = LogPartition(kafka, topic, node).search(query)
+    # `trimmed_us` is the time before which retention has deleted entries.
     if page.trimmed_us <= query.since_us:
         return page
     begin = datetime.fromtimestamp(page.trimmed_us / 1e6, UTC)

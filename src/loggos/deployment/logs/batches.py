@@ -1,10 +1,14 @@
-"""The record batches of a topic of logs. This module does no I/O.
+"""Encodes and decodes the Kafka record batches in which a node stores an application's log entries. This does no I/O.
 
-Each entry is one JSON record. The first record of a batch also has the header CHECKPOINT_HEADER, which says how far the node's
-logs have been read. The entries and that position are thus stored together or not at all, and the node keeps no state of its own.
+Each node is the only writer of one partition of the application's topic. Each entry is one JSON record. The first record of a
+batch also has a header with a *checkpoint*, which says how far the node's log files have been read. The entries and that position
+are thus stored together or not at all, and the node keeps no state of its own.
 
 A batch's sequence number is the offset at which its writer expects it. The broker's check for idempotent producers then makes
 every append conditional: of two batches that continue from the same checkpoint, only one is stored.
+
+A partition is roughly in the order of time, which searches rely on. A batch that breaks that order by more than DISORDER_MS is
+*late*, and checkpoints list its offsets so that searches still find its entries.
 """
 
 from __future__ import annotations
@@ -23,15 +27,15 @@ from loggos.streams.log.record_codec import records_in, value_and_headers
 
 CHECKPOINT_HEADER: Final = b"loggos.checkpoint"
 PRODUCER_ID: Final = 1 << 62  # Brokers issue no id this large. A partition has one writer, so all nodes can use the same.
-DISORDER_MS: Final = 5_000  # by which an entry may be older than an earlier one of its partition, unless its batch is late
+DISORDER_MS: Final = 5_000  # how much older than an earlier entry of its partition an entry may be, unless its batch is late
 LATE_RANGES_MAX: Final = 16  # Beyond this, ranges are merged, which only makes some searches read more.
 COMPRESSED_BYTES_MIN: Final = 2 << 10  # a smaller batch gains little
-_GZIP: Final = CODECS.index("gzip")  # every consumer can read it
-_GZIP_BITS: Final = 16 + zlib.MAX_WBITS
+_GZIP: Final = CODECS.index("gzip")  # Every Kafka consumer can read this codec.
+_GZIP_BITS: Final = 16 + zlib.MAX_WBITS  # Adding 16 selects the gzip format in zlib.
 
 
 class LogRecord(msgspec.Struct, frozen=True, gc=False):
-    """The value of a record. Its fields are the columns of LOG_SCHEMA."""
+    """The JSON value of a record: one log entry. Its fields are the columns of the topic's declared schema."""
 
     workload: str
     release: int
@@ -44,7 +48,7 @@ class LogRecord(msgspec.Struct, frozen=True, gc=False):
 
 
 class LateRange(NamedTuple):
-    """Offsets whose entries may be as old as `oldest_ms`, as after an outage or a step of the clock."""
+    """Offsets from `start` and before `end` whose entries may be as old as `oldest_ms`, as after an outage or a clock step."""
 
     start: int
     end: int
@@ -54,9 +58,9 @@ class LateRange(NamedTuple):
 class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     """The state of a partition up to and including one batch. The default is that of an empty partition."""
 
-    position: Position = Position()
-    begun_us: int = 0  # identifies the disk to which the position refers
-    newest_ms: int = 0
+    position: Position = Position()  # how far the node's log files have been read
+    begun_us: int = 0  # when the node's disk was first used, which identifies the disk to which the position refers
+    newest_ms: int = 0  # the time of the newest entry so far
     late: tuple[LateRange, ...] = ()
 
     def with_batch(self, entries: Sequence[Entry], offset: int) -> Checkpoint:
@@ -90,7 +94,9 @@ def encode_batch(entries: Sequence[Entry], checkpoint: Checkpoint, offset: int) 
             entry.workload, entry.release, entry.task, entry.node, entry.stream, entry.text, entry.time_us, entry.offset
         )
         record = bytearray(1)  # the attributes
-        put_varint(record, 2 * (entry.time_us // 1000 - first_ms))  # all varints are zigzag-encoded
+        # Kafka's varints are zigzag-encoded: n >= 0 is written as 2 * n, and -1 as 1. These two are the deltas of time and
+        # offset.
+        put_varint(record, 2 * (entry.time_us // 1000 - first_ms))
         put_varint(record, 2 * number)
         record.append(1)  # a null key
         _put_bytes(record, msgspec.json.encode(value))
@@ -129,7 +135,7 @@ def _put_bytes(out: bytearray, data: bytes | bytearray) -> None:
 
 
 class StoredBatch(NamedTuple):
-    """A batch as it was fetched. Its methods raise CorruptRecordsError unless a node has written it."""
+    """A batch as it was fetched. Its methods raise CorruptRecordsError if `encode_batch` has not produced it."""
 
     header: BatchHeader
     body: memoryview
@@ -143,10 +149,11 @@ class StoredBatch(NamedTuple):
             raise CorruptRecordsError(f"the batch at offset {self.header.base} has no checkpoint") from None
 
     def entries(self, wanted: Filter) -> list[Entry]:
-        """Return at least the entries that have one of the filter's texts. Most others are not even decoded."""
+        """Return a superset of the entries that contain one of the filter's texts. Most other entries are not even decoded."""
         body = self._expanded()
         texts = [text.lower() if wanted.ignores_case else text for text in wanted.texts]
-        # The texts as JSON spells them, without the quotes. The node's own notices are always returned.
+        # Search the raw bytes for the texts as JSON spells them, without the quotes. The node's own notices, such as of dropped
+        # lines, are always returned.
         needles = [msgspec.json.encode(text)[1:-1] for text in texts] + [b'"stream":"%s"' % NOTICES.encode()]
 
         def may_match(data: bytes) -> bool:
@@ -167,6 +174,7 @@ class StoredBatch(NamedTuple):
         return entries
 
     def _expanded(self) -> bytes:
+        """Return the batch's records, decompressed."""
         if self.header.producer != PRODUCER_ID or self.header.codec not in (0, _GZIP):
             raise CorruptRecordsError(f"no node has written the batch at offset {self.header.base}")
         try:

@@ -1,8 +1,11 @@
-"""One node's partition of an application's topic of logs: appending entries to it, and searching it by time.
+"""Appends log entries to one node's partition of an application's Kafka topic, and searches that partition by time.
 
-Each batch carries a *checkpoint*, which says how far the node's logs have been read (batches.py). Entries are in the order of
-their times to within DISORDER_MS. The checkpoint lists the *late* ranges of offsets for which that does not hold, and a search
-reads those too. An entry's *key* begins with its time, and orders the entries. A page ends with the key at which the next begins.
+Each batch carries a *checkpoint*, which says how far the node's log files have been read, and has the newest time so far. Entries
+are in the order of their times to within DISORDER_MS. The checkpoint lists the *late* ranges of offsets for which that does not
+hold, and a search reads those too.
+
+An entry's *key* is its time, task, stream and offset in that stream, and orders the entries. A search returns one *page* at a
+time, which covers a *window* of time, and has the key after which the next page begins.
 
 Every method blocks, and raises KafkaFailure or CorruptRecordsError.
 """
@@ -27,10 +30,10 @@ from loggos.streams.log.batch_header import HEADER_BYTES, batches, check_crc
 
 PRODUCE_TIMEOUT_MS: Final = 5_000
 FETCH_BYTES: Final = 1 << 20
-WINDOW_RECORDS: Final = 10_000  # that one page of a search covers, roughly
-TEXT_WINDOW_RECORDS: Final = 300_000  # the same with a text, for which most batches need no decoding
+WINDOW_RECORDS: Final = 10_000  # roughly how many records one page of a search covers
+TEXT_WINDOW_RECORDS: Final = 300_000  # A search for a text covers more records, because most batches need no decoding.
 PAGE_BYTES_MAX: Final = 8 << 20  # bounds the memory of a search
-ENTRY_BYTES: Final = 250  # of memory, besides its text
+ENTRY_BYTES: Final = 250  # the estimated memory of one decoded entry, in addition to its text
 _KEY: Final = attrgetter("key")
 
 
@@ -55,6 +58,7 @@ def provide_partition(kafka: Kafka, application: str, node: int, settings: dict[
     """Return a node's partition, after creating it or its topic if necessary."""
     name = log_topic(application)
     if find_topic(kafka, application) is None:
+        # Node N needs N partitions. A replication factor of 0 selects the broker's default.
         kafka_admin.create(kafka, name, node, 0, settings, may_exist=True)
     if kafka_admin.topic_schema(kafka, name) != LOG_SCHEMA:
         raise KafkaFailure(
@@ -66,7 +70,7 @@ def provide_partition(kafka: Kafka, application: str, node: int, settings: dict[
 
 
 class LogPartition:
-    """The partition of a node, whose number is the node's id less 1. An instance keeps to one leader."""
+    """A node's partition, whose number is the node's id less 1. After a change of its leader, create another object."""
 
     def __init__(self, kafka: Kafka, topic: kafka_admin.Topic, node: int) -> None:
         self._what = f"partition {node - 1} of {topic.name}"
@@ -77,7 +81,10 @@ class LogPartition:
         self._number = node - 1
 
     def offset_at(self, timestamp: int) -> int:
-        """Return the offset for EARLIEST or LATEST, or that of the first record from a time on, which is -1 if there is none."""
+        """Return the offset of the first record at or after a time in milliseconds, or -1 if there is none.
+
+        `timestamp` may also be EARLIEST or LATEST, for the start or the end of the partition.
+        """
         wanted = {"name": self._topic.name, "partitions": [{"partition_index": self._number, "timestamp": timestamp}]}
         result = self._checked(self._leader.ask("ListOffsets", {"replica_id": -1, "topics": [wanted]}).topics[0].partitions[0])
         return int(result.offset)
@@ -101,17 +108,22 @@ class LogPartition:
         return found
 
     def _checkpoint_at(self, offset: int) -> Checkpoint:
+        """Return the checkpoint of the batch that holds an offset. A fetch of 1 byte returns just that batch."""
         return self._fetch(offset, 1)[0].checkpoint()
 
     def tail(self) -> Tail:
-        """Return where the committed records end."""
+        """Return the range of committed offsets and the last checkpoint, without the late ranges that retention has deleted."""
         end = self.offset_at(LATEST)
         start = self.offset_at(EARLIEST)
         checkpoint = self._checkpoint_at(end - 1) if start < end else Checkpoint()
         return Tail(start, end, replace(checkpoint, late=tuple(span for span in checkpoint.late if span.end > start)))
 
     def append(self, entries: Sequence[Entry], checkpoint: Checkpoint, offset: int) -> None:
-        """Append sorted entries at `offset`. If a batch of as many is there already, this succeeds without effect."""
+        """Append sorted entries at `offset`, or raise KafkaFailure if the partition does not end there.
+
+        If a batch with as many entries is already at that offset, the broker takes this for a retry, and it succeeds without
+        effect.
+        """
         data = {"index": self._number, "records": encode_batch(entries, checkpoint, offset)}
         topics = [{"name": self._topic.name, "topic_id": self._topic.id, "partition_data": [data]}]
         response = self._leader.ask("Produce", {"acks": -1, "timeout_ms": PRODUCE_TIMEOUT_MS, "topic_data": topics})
@@ -121,7 +133,7 @@ class LogPartition:
     # --- searching --------------------------------------------------------------------------------------------------------------
 
     def search(self, query: Query) -> Page:
-        """Return the next page of a query. It covers a window of time, of which it has all entries unless they are too large."""
+        """Return the next page of a query. It has all matching entries of one window, or the first ones if they are too large."""
         tail = self.tail()
         since_us = query.since_us
         until_us = min(query.until_us, (tail.checkpoint.newest_ms + 1) * 1000)
@@ -139,11 +151,15 @@ class LogPartition:
             # The next page begins at the window's edge. No task is 0, so this key precedes all entries of that time.
             edge_us = window.since_us if query.is_backward else window.until_us
             following = (edge_us, 0, NOTICES, 0)
+        # If retention has deleted records, report the time of the oldest remaining batch.
         trimmed_us = self._fetch(tail.start, 1)[0].header.first_ms * 1000 if tail.start else 0
         return Page(packed(entries), following, trimmed_us=trimmed_us)
 
     def _collect(self, window: Query, tail: Tail) -> tuple[list[Entry], Key | None]:
-        """Return the sorted entries of a window. If they are too large, return only the first ones, and the key of the last."""
+        """Return a window's entries in the query's order, and None.
+
+        If they exceed PAGE_BYTES_MAX, return only the first ones, and the key of the last of those instead of None.
+        """
         entries: list[Entry] = []
         size_bytes = 0
         last: Key | None = None
@@ -151,6 +167,7 @@ class LogPartition:
             if batch.header.last_ms < window.since_us // 1000 or batch.header.first_ms > window.until_us // 1000:
                 continue
             for entry in filter(window.admits, batch.entries(window)):
+                # Once the page has been cut, keep only entries that come before the cut in the query's direction.
                 if last is None or (entry.key > last) == window.is_backward:
                     entries.append(entry)
                     size_bytes += len(entry.raw) + ENTRY_BYTES
@@ -163,7 +180,7 @@ class LogPartition:
         return sorted(entries, key=_KEY, reverse=window.is_backward), last
 
     def _window(self, query: Query, tail: Tail) -> Query:
-        """Narrow a query to the times of the records with which it begins, in its direction."""
+        """Return the query with its range of time narrowed to about one page of records, at the end where it begins."""
         count = TEXT_WINDOW_RECORDS if query.texts else WINDOW_RECORDS
         first_us = query.until_us if query.is_backward else query.since_us
         first = self.offset_at(first_us // 1000)
@@ -186,6 +203,7 @@ class LogPartition:
         offset = self.offset_at(window.since_us // 1000)
         if offset < 0:
             return
+        # After the first record that is DISORDER_MS newer than the window, only the late ranges can have entries of the window.
         last = self.offset_at(until_ms + 1 + DISORDER_MS)
         late = [(span.start, span.end) for span in tail.checkpoint.late if span.oldest_ms <= until_ms]
         for first, end in [(offset, tail.end if last < 0 else last + 1), *late]:

@@ -1,4 +1,9 @@
-"""Makes the topics of logs follow their applications: the leader changes their retention, and deletes them. There is no I/O."""
+"""Derives the settings of the Kafka topics that store applications' logs, and decides when such a topic is deleted.
+
+Each application has one topic, with one partition for each node. Users choose how long and how much of an application's logs are
+kept (`LogRetention`). The cluster's leader calls `log_topic_changes`, and commits the resulting commands to the replicated log.
+`fleet` has the cluster's tables of applications and nodes. There is no I/O here.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +20,12 @@ from loggos.streams.topics.changes import ChangeSettings
 from loggos.streams.topics.commands import DropTopic, Topics
 from loggos.streams.topics.table_rows import Setting
 
-REPLICAS: Final = 3  # A node stores about this many partitions of the topic, which together get the application's size.
-SEGMENTS: Final = 8  # of a full partition. Whole segments are deleted, so the limits are exceeded by up to one.
+# The usual replication factor. A node stores about this many partitions of a topic, so each gets this fraction of the size.
+REPLICAS: Final = 3
+# The number of segments in a full partition. Only whole segments are deleted, so a limit is exceeded by up to one segment.
+SEGMENTS: Final = 8
 SEGMENT_BYTES_RANGE: Final = (1 << 20, 1 << 30)
-BATCH_BYTES_MAX: Final = 16 << 20  # a page of entries, even if JSON has to escape each of its bytes
+BATCH_BYTES_MAX: Final = 16 << 20  # enough for the entries that a node copies at once, even if JSON escapes each of their bytes
 
 
 def topic_settings(retention: LogRetention) -> dict[str, str]:
@@ -42,7 +49,10 @@ def topic_settings(retention: LogRetention) -> dict[str, str]:
 
 
 def _within_disks(fleet: FleetTables, retentions: dict[str, LogRetention]) -> dict[str, LogRetention]:
-    """Cut the largest sizes to an equal share of the smallest disk, since a user who may deploy can name any size."""
+    """Return the retentions with the largest sizes capped equally, so that all fit into DISK_SHARE of the smallest disk.
+
+    Without that cap, any user who may deploy could fill the disks by naming a large size.
+    """
     disks_mib = [row.offer.disk_mib for row in fleet.nodes if row.offer.disk_mib]
     if not disks_mib:
         return retentions

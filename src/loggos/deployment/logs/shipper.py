@@ -1,8 +1,12 @@
-"""Copies the entries of a node's applications to their topics, each entry exactly once.
+"""*Ships*, or copies, the log entries of a node's applications to Kafka topics, each entry exactly once.
 
-The shipper reads the node's logs from the checkpoint of its partition's last batch, and appends on the condition that this is
-still the last batch (batches.py). After any failure it discards what it has read, and starts from the partition again. So the
-node's files are the only buffer, and at most one page of entries is in memory.
+The shipper runs in the node's *agent*, which manages the node's tasks. Each application has a topic, in which this node writes
+one partition. Each batch carries a *checkpoint* with the *position* up to which the node's log files have been read. The *tail*
+is the partition's end with its last checkpoint, and a *page* is the result of one read from the log files.
+
+The shipper reads a page from the tail's position, and appends it on the condition that the tail is unchanged. After any failure
+it discards what it has read, and reads the tail again. So the node's files are the only buffer, and at most one page of entries
+is in memory.
 """
 
 from __future__ import annotations
@@ -44,15 +48,17 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-ROUND_S: Final = 1.0  # between two batches of an application, each of which costs a process and a disk sync
-TRICKLE_S: Final = 5.0  # between batches while it writes very little, as a server does that logs its health checks
+ROUND_S: Final = 1.0  # the usual pause between an application's batches, since each batch costs a process and a disk sync
+TRICKLE_S: Final = 5.0  # the pause while an application writes very little, as when it only logs its health checks
 TRICKLE_BYTES: Final = 1 << 10  # a compressed page below this size counts as very little
-CATCH_UP_S: Final = 0.1  # between batches while it has a backlog, which bounds a flood's load on the agent and the brokers
+CATCH_UP_S: Final = 0.1  # the pause while there is a backlog, which bounds a flood's load on the agent and the brokers
 IDLE_S: Final = 3_600  # the longest wait for a first application or broker, before checking again
 RETRY_MAX_S: Final = 5.0
-LASTING_S: Final = 20.0  # after which a failure is a problem; longer than a partition needs for another leader
-REPORT_VALID_S: Final = 120.0  # longer than a round in which several applications time out
-UNAVAILABLE_S: Final = 10.0  # between two checks whether the cluster and the runner have been upgraded
+LASTING_S: Final = 20.0  # A failure is reported after this long, which exceeds the time for a change of a partition's leader.
+# A report of problems expires after this long, which exceeds the time for which several applications' timeouts can delay the
+# next.
+REPORT_VALID_S: Final = 120.0
+UNAVAILABLE_S: Final = 10.0  # between two checks whether the cluster, and the process that captures logs, support shipping
 _FAILURES: Final = (LoggosError, OSError, CorruptRecordsError)
 
 logger = logging.getLogger("loggos.fleet")
@@ -60,23 +66,31 @@ logger = logging.getLogger("loggos.fleet")
 
 @dataclass(slots=True)
 class PartitionWriter:
-    """A partition, and what it is known to end with. Until `is_confirmed`, an earlier writer's batch may still arrive."""
+    """Appends to a partition, and remembers its tail.
+
+    Until `is_confirmed`, a batch that an earlier writer sent before a failure may still arrive, so the tail is checked again.
+    """
 
     partition: LogPartition
     tail: Tail
     is_confirmed: bool = False
-    skipped_bytes: int = 0  # that the next batch must report
-    trimmed_us: int = 0  # the node's last deletion for lack of space that has been considered
+    skipped_bytes: int = 0  # output that the node deleted before it was shipped, and that the next batch must report
+    trimmed_us: int = 0  # the node's last deletion for lack of space that a notice has already reported
 
     def append(self, page: Page, expired_us: int) -> None:
-        """Append a page that was read from the tail's position, without the entries that retention would delete."""
+        """Append a page that was read from the tail's position, without the entries from before `expired_us`.
+
+        If the node has deleted output before it could be shipped, a notice of that gap is added.
+        """
         assert page.position is not None
         _, end, checkpoint = self.tail
-        if checkpoint.begun_us:  # What was deleted before a partition's first entry is no gap in it.
+        if checkpoint.begun_us:
+            # `begun_us` is 0 in an empty partition. Output that was deleted before its first entry is not a gap.
             self.skipped_bytes += page.skipped_bytes
         entries = sorted((entry for entry in page.entries() if entry.time_us >= expired_us), key=lambda entry: entry.key)
         checkpoint = replace(checkpoint, position=page.position, begun_us=page.begun_us)
-        # An ended task may have been deleted whole, and then its size is unknown.
+        # The logs of an ended task may have been deleted whole, and then their size is unknown. A deletion that reaches beyond
+        # the newest shipped entry shows such a gap.
         lacks_tasks = page.trimmed_us > self.trimmed_us and page.trimmed_us // 1000 > checkpoint.newest_ms > 0
         if entries and (self.skipped_bytes or lacks_tasks):
             first = entries[0]
@@ -89,7 +103,8 @@ class PartitionWriter:
             checkpoint = checkpoint.with_batch(entries, end)
             self.partition.append(entries, checkpoint, end)
         self.tail = self.tail._replace(end=end + len(entries), checkpoint=checkpoint)
-        if entries and not self.is_confirmed:  # The broker may have taken the batch for a repetition of that earlier one.
+        if entries and not self.is_confirmed:
+            # The broker may have dropped this batch as a retry of an earlier writer's batch, so read what is really stored.
             self.tail = self.partition.tail()
             self.is_confirmed = self.tail.checkpoint.position == page.position
 
@@ -104,9 +119,9 @@ class LogShipper:
         self._kafka: Kafka | None = None
         self._writers: dict[str, PartitionWriter] = {}
         self._due_s: dict[str, float] = {}  # the applications that may have entries to ship, and when to look
-        self._rests_until_s: dict[str, float] = {}  # when each application's next batch is due at the earliest
-        self._failures: dict[str, tuple[float, str]] = {}  # since when, and the last reason
-        self._reported: set[str] = set()
+        self._rests_until_s: dict[str, float] = {}  # the earliest time for each application's next batch
+        self._failures: dict[str, tuple[float, str]] = {}  # by application: since when it fails, and the last reason
+        self._reported: set[str] = set()  # the applications whose failure has been reported
         self._wake = asyncio.Event()
         agent.env.spawner.spawn(self._watch_logs(), "log watcher")
         agent.env.spawner.spawn(self._keep_shipping(), "log shipper")
@@ -114,12 +129,13 @@ class LogShipper:
     async def _watch_logs(self) -> None:
         """Schedule a shipment for each application that has written to its logs."""
         agent = self._agent
-        version = 0
+        version = 0  # a cursor: `written` returns the applications that have written since this version
         while True:
             if not len(agent.machine.applications) or not broker_addresses(agent):
                 await agent.changed(IDLE_S)
                 continue
-            if agent.log.level < RELEASES_LEVEL:  # an older broker would not protect the topic
+            if agent.log.level < RELEASES_LEVEL:
+                # Below this feature level, some nodes may run an older Loggos, whose broker would not protect the topic.
                 await asyncio.sleep(UNAVAILABLE_S)
                 continue
             try:
@@ -155,7 +171,10 @@ class LogShipper:
             self._report()
 
     async def _ship(self, application: str, was_writing: bool) -> float | None:
-        """Ship one page, and return after how long to look for the next even if nothing more is written."""
+        """Ship one page. Return the seconds until the next attempt, or None to wait until the application writes again.
+
+        `was_writing` says that the previous batch was recent.
+        """
         agent = self._agent
         if application not in agent.machine.applications:
             self._writers.pop(application, None)
@@ -168,14 +187,18 @@ class LogShipper:
         writer = self._writers[application]
         checkpoint = writer.tail.checkpoint
         page = await self._logs.read(application, checkpoint.position)
-        if checkpoint.begun_us not in (0, page.begun_us):  # The position is that of a machine which this one has replaced.
+        if checkpoint.begun_us not in (0, page.begun_us):
+            # `begun_us` identifies the node's disk. The position belongs to a disk that was replaced, so read from the beginning.
             page = await self._logs.read(application, Position())
         expired_us = (agent.env.clock.wall_ms() - retention.keep_ms) * 1000
         await self._in_thread(lambda: writer.append(page, expired_us))
+        # Continue soon if there is a backlog, or if the broker has stored another batch in place of this one.
         if page.has_more or writer.tail.checkpoint.position != page.position:
             return CATCH_UP_S
+        # A page `is_settling` if its last entry was held back, because more lines of a traceback may follow.
         if not was_writing or len(page.data) >= TRICKLE_BYTES:
             return ROUND_S if page.is_settling else None
+        # The application writes steadily but very little, so collect its entries for longer.
         self._rests_until_s[application] = agent.env.loop.time() + TRICKLE_S
         if application in self._due_s:
             self._due_s[application] = self._rests_until_s[application]
@@ -185,6 +208,7 @@ class LogShipper:
         return self._agent.env.loop.run_in_executor(self._thread, work)
 
     def _open(self, addresses: list[str], application: str, retention: LogRetention) -> PartitionWriter:
+        """Return a writer for this node's partition, after creating the topic or the partition if necessary. This blocks."""
         from loggos.deployment.logs.partition import provide_partition
         from loggos.deployment.logs.retention import topic_settings
 
@@ -196,7 +220,7 @@ class LogShipper:
         return PartitionWriter(partition, partition.tail())
 
     def _on_failure(self, application: str, error: Exception) -> float:
-        """Forget all that the failure may have outdated, and return when to try again."""
+        """Drop the connection and all cached tails, and return the seconds until the retry, which grow as the failure lasts."""
         if self._kafka is not None:
             self._kafka.close()
         self._kafka = None
@@ -207,7 +231,10 @@ class LogShipper:
         return min(max(now_s - since_s, CATCH_UP_S), RETRY_MAX_S)
 
     def _report(self) -> None:
-        """Send the lasting failures to the node's list of problems. That list explains a lost quorum by itself."""
+        """Send the lasting failures to the node's list of problems.
+
+        None are sent while the node is out of touch with the cluster's leader, because that list already shows a lost quorum.
+        """
         agent = self._agent
         now_s = agent.env.loop.time()
         lasting = {name: why for name, (since_s, why) in self._failures.items() if now_s - since_s >= LASTING_S}
