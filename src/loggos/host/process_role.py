@@ -1,7 +1,7 @@
 """Shows the role of a long-running process in `ps` and `top`, on Linux.
 
 The setproctitle package is not used, because it overwrites the arguments and, by default, /proc/PID/environ. Operators tell nodes
-apart by the arguments, and a child recognises its predecessor by them.
+apart by the arguments, and a node's child process uses them to recognise a leftover process that it replaces.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import Final
 
 _PR_SET_NAME: Final = 15
-_ARG_START: Final = 45  # field 48 of proc_pid_stat(5), counted from the first field after the name
+# The address of the command line in memory is field 48 of proc_pid_stat(5). This index counts from the first field after the
+# name.
+_ARG_START: Final = 45
 
 
 def show_role(role: str, *, in_command_line: bool = False) -> None:

@@ -2,7 +2,8 @@
 
 Linux keeps the niceness for each thread, so call these functions before any thread is started. Where no cgroup has the CPU
 controller, Linux divides the CPU among sessions (autogroups) first, and a process's niceness counts only within its session.
-This module imports only the standard library, for the runner.
+The *node* is Loggos's own server processes, which other work must not starve. This module imports only the standard library,
+because the *runner*, the small privileged process that starts users' programs, uses it too.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-SERVICE_NICENESS: Final = 5  # added to the node's, which leaves a third of its weight
-BATCH_NICENESS: Final = 10  # which leaves a ninth
+SERVICE_NICENESS: Final = 5  # is added to the node's niceness, which gives a service a third of the node's CPU weight
+BATCH_NICENESS: Final = 10  # gives a batch job a ninth of the node's CPU weight
 OOM_FIRST: Final = 1_000  # the highest adjustment of the OOM score
 OOM_FILE: Final = Path("/proc/self/oom_score_adj")
 _AUTOGROUP_FILE: Final = Path("/proc/self/autogroup")
@@ -33,7 +34,7 @@ def yield_to_parent(niceness: int) -> None:
     """
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
-        with suppress(PermissionError):  # the leader of a process group cannot
+        with suppress(PermissionError):  # The leader of a process group cannot start a session.
             os.setsid()
     step_back(niceness, OOM_FIRST)
 
@@ -41,15 +42,19 @@ def yield_to_parent(niceness: int) -> None:
 def step_back(niceness: int, oom_score_adjustment: int) -> None:
     """Add `niceness` to that of the calling process, and raise the adjustment of its OOM score if that is lower."""
     os.nice(niceness)
-    if os.getsid(0) == os.getpid():
+    if os.getsid(0) == os.getpid():  # Only a session that this process leads is Loggos's to change.
         weigh_session()
     with suppress(OSError):  # only Linux has the file
-        if int(OOM_FILE.read_bytes()) <= oom_score_adjustment:  # Kubernetes gives the node itself up to 1,000
+        # It may be higher already: Kubernetes gives the node itself up to 1,000.
+        if int(OOM_FILE.read_bytes()) <= oom_score_adjustment:
             OOM_FILE.write_bytes(b"%d" % oom_score_adjustment)
 
 
 def weigh_session() -> None:
-    """Give the calling process's session, which must be Loggos's own, the niceness of the process. A session begins with 0."""
+    """Give the calling process's session (autogroup) the niceness of the process, since a session begins with niceness 0.
+
+    The session must be one that Loggos has started. If Linux keeps rate-limiting the change, it is given up.
+    """
     if (niceness := os.nice(0)) == 0:
         return
     for _ in range(_AUTOGROUP_ATTEMPTS):

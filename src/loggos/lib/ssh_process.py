@@ -9,6 +9,8 @@
 
 OpenSSH sends the SOCKS reply only once the server has connected. After a failure it logs the reason, and then closes the socket
 without a reply (`channel_decode_socks5` and `channel_input_open_failure` in channels.c).
+
+Loggos's client uses this to reach a cluster in a private network.
 """
 
 from __future__ import annotations
@@ -27,16 +29,19 @@ from typing import Final
 from loggos.base.errors import SshError
 from loggos.lib.ssh import common_options
 
-START_S_MAX: Final = 150.0  # for prompts; sshd itself ends a login after 120 s
-_ALIVE_INTERVAL_S: Final = 3  # a dead server is noticed within 12 s
+START_S_MAX: Final = 150.0  # The wait for a login leaves time for prompts. sshd itself ends a login after 120 s.
+_ALIVE_INTERVAL_S: Final = 3  # between keepalives; a dead server is noticed after four intervals
 _POLL_S: Final = 0.01
-_EXIT_S: Final = 1.0
-_LOG_BYTES_MAX: Final = 1 << 20  # every connection that fails adds a line
+_EXIT_S: Final = 1.0  # how long to wait for `ssh` to exit
+_LOG_BYTES_MAX: Final = 1 << 20  # The log of `ssh` is emptied at this size, since every failed connection adds a line.
 _LOG_TAIL_BYTES: Final = 4096
-_TEMPORARY_DIRECTORY: Final = re.compile(r"/[\w./+-]{0,70}", re.ASCII)  # macOS allows 103 bytes, and -D interprets ":" and "$"
+# A directory that is safe for the socket: macOS limits a socket's path to 103 bytes, and -D interprets ":" and "$".
+_TEMPORARY_DIRECTORY: Final = re.compile(r"/[\w./+-]{0,70}", re.ASCII)
 
-# The arguments are the private directory, and the command of `ssh`, which takes over the shell's process id. A line on the pipe
-# means that `ssh` has ended already. OpenSSH before 8.7 does not know ForkAfterAuthentication.
+# This script starts the watchdog in the background, and then becomes `ssh`, which takes over the shell's process id ($$). Its
+# arguments are the private directory, and the command of `ssh`. The watchdog reads the pipe from this process. At the end of
+# the pipe it kills `ssh`, whereas a line means that `ssh` was ended already. Either way it removes the directory. `ssh` must not
+# fork into the background, but OpenSSH before 8.7 does not know ForkAfterAuthentication, so that option is tried first.
 _SCRIPT: Final = """
 trap '' INT QUIT HUP
 directory=$1 ssh=$2
@@ -60,7 +65,7 @@ _CONNECT_TO_NAME: Final = b"\5\1\0\3"  # the server resolves the name, which may
 _CONNECT_REPLY_BYTES: Final = 10
 _SUCCEEDED: Final = 0  # in the second byte of either reply
 _OPEN_FAILED: Final = re.compile(r"open failed: (.*)")
-_CONNECT_ERRORS: Final = {  # by the text of the server's C library
+_CONNECT_ERRORS: Final = {  # the errno for each error text that the server's C library may give
     "Connection refused": errno.ECONNREFUSED,
     "Connection timed out": errno.ETIMEDOUT,
     "No route to host": errno.EHOSTUNREACH,
@@ -149,6 +154,7 @@ class SshProcess:
 
 
 def _private_directory() -> str:
+    """Create a directory for the socket that only this user can enter. /tmp is used if the usual parent's path is unsuitable."""
     parent = tempfile.gettempdir()
     return tempfile.mkdtemp(prefix="loggos-ssh-", dir=parent if _TEMPORARY_DIRECTORY.fullmatch(parent) else "/tmp")
 

@@ -3,6 +3,8 @@
 A process has one `Tunnel` for each list of destinations. Its `ssh` starts at the first connection, serves all threads, and ends
 with the process. If `ssh` exits, the next connection starts another, beginning with the next destination. A destination that has
 failed is left alone for a while, because clients retry quickly and servers ban an address after a few failed logins.
+
+Loggos's client uses this if the user's *profile*, the file with a cluster's addresses and credentials, lists SSH destinations.
 """
 
 from __future__ import annotations
@@ -20,10 +22,11 @@ from loggos.base.errors import SshError
 from loggos.lib.ssh import CONNECT_TIMEOUT_S
 from loggos.lib.ssh_process import SshProcess, socks_connect
 
-QUICK_CONNECT_TIMEOUT_S: Final = 4  # while another destination remains; enough for two lost SYN packets
-PAUSE_S: Final = 10.0  # after a destination was unreachable
-REJECTED_PAUSE_S: Final = 300.0  # fail2ban's default is a ban after 5 failed logins within 10 minutes
-_REJECTIONS: Final = {  # what to do, by ssh's words
+QUICK_CONNECT_TIMEOUT_S: Final = 4  # applies while another destination is left to try; it allows for two lost SYN packets
+PAUSE_S: Final = 10.0  # An unreachable destination is not tried again for this long.
+# The pause after a rejected login or host key. By default, fail2ban bans after 5 failed logins within 10 minutes.
+REJECTED_PAUSE_S: Final = 300.0
+_REJECTIONS: Final = {  # the advice for each message with which `ssh` reports a rejection
     re.compile(r"Permission denied \(|Too many authentication failures"): "add a key that the server accepts with `ssh-add`",
     re.compile(r"Host key verification failed"): "check the host key, and accept it by running `ssh {destination}`",
 }
@@ -76,6 +79,7 @@ class Tunnel:
         except SshError:
             if process.is_usable:
                 raise
+        # `ssh` has exited, so the connection is tried once more, through another `ssh`.
         return self._running().connect(address, timeout_s)
 
     def close(self) -> None:
@@ -109,7 +113,8 @@ class Tunnel:
             if process is not None:
                 break
             failed.append(destination)
-        for destination in failed:  # The pauses begin only now, or the first would have passed during the other attempts.
+        # The pauses begin after all attempts, or the first pause could expire during the later attempts.
+        for destination in failed:
             self._retry_at_s[destination] = self._clock() + self._failures[destination].pause_s
         if process is None:
             failures = [self._failures[destination] for destination in self._destinations]
@@ -137,6 +142,7 @@ class Tunnel:
 
 
 def _classify(destination: str, words: str) -> _Failure:
+    """Return the advice and the pause for a failed login, from the last `words` that `ssh` has logged."""
     for pattern, advice in _REJECTIONS.items():
         if pattern.search(words):
             return _Failure(words, advice.format(destination=destination), REJECTED_PAUSE_S)

@@ -1,4 +1,9 @@
-"""Keeps the last minutes of the resources' metrics in memory, so that they can be read while the disk is full or hangs."""
+"""Keeps the last minutes of the resources' metrics in memory, so that they can be read while the disk is full or hangs.
+
+A *resource* is something that work can run out of, such as a node's CPU or a database's connections. Each node keeps its samples
+in a `RecentSamples`. The node that answers a user's request collects a `Recent` from every node, and `resources_of` combines
+them. A *series* is the values of one metric, and its `Key` is a scope ("node" or "service"), a name and the metric.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +21,8 @@ from loggos.fleet.resources.assessment import assess
 from loggos.fleet.resources.kinds import METRICS
 from loggos.fleet.resources.records import Resources, User
 
-WINDOW_S: Final = 180  # longer than any kind's `lasting_s`
-STEP_S_MIN: Final = 5  # bounds the size of a reply if samples are more frequent
+WINDOW_S: Final = 180  # Samples are kept for this long, which exceeds the time after which any shortage counts as lasting.
+STEP_S_MIN: Final = 5  # More frequent samples are thinned out to one per step, which bounds the size of a reply.
 
 
 class Recent(msgspec.Struct, frozen=True):
@@ -28,20 +33,23 @@ class Recent(msgspec.Struct, frozen=True):
 
     step_s: int
     series: dict[Key, list[float | None]]
-    users: dict[str, User] = {}
+    users: dict[str, User] = {}  # by the kind of resource: the workload or program that uses most of it
 
 
 class RecentSamples:
     """The window of a node that takes a sample every `sample_s`."""
 
     def __init__(self, sample_s: int) -> None:
-        self._step_s = sample_s * ceil(STEP_S_MIN / sample_s)
+        self._step_s = sample_s * ceil(STEP_S_MIN / sample_s)  # the smallest multiple of `sample_s` from STEP_S_MIN upwards
         self._steps: deque[dict[Key, float]] = deque(maxlen=ceil(WINDOW_S / self._step_s))
         self._latest_step = -1
         self._users: dict[str, User] = {}
 
     def add(self, time_s: int, values: Mapping[Key, float], users: dict[str, User]) -> None:
-        """Record the sample at the Unix time `time_s`. The last sample of a step stands for it."""
+        """Record the sample taken at the Unix time `time_s`. It replaces an earlier sample of the same step.
+
+        Only the metrics that describe resources (METRICS) are kept.
+        """
         step = time_s // self._step_s
         if step == self._latest_step:
             self._steps.popleft()
@@ -56,7 +64,11 @@ class RecentSamples:
 
 
 def resources_of(replies: Mapping[int, Recent], missing: dict[int, str]) -> Resources:
-    """Return the cluster's resources. Steps are matched by their age, so the nodes' clocks need not agree."""
+    """Return the state of the cluster's resources, from the nodes' `replies` by node id.
+
+    `missing` has the reason for each node that did not reply. Steps are matched by their age, so the nodes' clocks need not
+    agree.
+    """
     window: dict[tuple[str, str, str], list[float | None]] = {}
     for reply in replies.values():
         for key, values in reply.series.items():
@@ -64,13 +76,17 @@ def resources_of(replies: Mapping[int, Recent], missing: dict[int, str]) -> Reso
     step_s = min((reply.step_s for reply in replies.values()), default=STEP_S_MIN)
     resources = []
     for resource in assess(window, step_s):
+        # The `owner` of a node's resource is that node's id. A workload's resource has no largest user.
         user = replies[int(resource.owner)].users.get(resource.kind) if resource.is_of_node else None
         resources.append(replace(resource, user=user))
     return Resources(tuple(resources), missing)
 
 
 def _merged(key: Key, shares: Iterable[float | None]) -> float | None:
-    """Combine the nodes' shares of one step: the largest for a series of a single replica, and otherwise their sum."""
+    """Combine the nodes' values for one step, or return None if no node has a value.
+
+    Most metrics are added up. For a metric that describes one replica, such as the CPU of the busiest, the largest value counts.
+    """
     known = [share for share in shares if share is not None]
     if not known:
         return None

@@ -1,6 +1,8 @@
 """Serves the use, the limit and the waiting time of each resource, such as a node's CPU or a workload's memory.
 
-The agent that is called gathers the recent samples of all agents, and recent.py turns them into resources.
+A *workload* is a service or batch job that the cluster runs, and a *task* is one of its replicas. Each node has an *agent*
+process, which serves the API and samples the node's metrics. The agent that is called gathers the recent samples of all agents,
+turns them into resources, and removes what the caller may not see. `machine` is the agent's copy of the replicated state.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class ResourcesApi:
-    """Serves `routes`."""
+    """Serves the endpoint "resources.current". The agent adds `routes` to its API server."""
 
     def __init__(self, context: Agent) -> None:
         self._context = context
@@ -38,7 +40,8 @@ class ResourcesApi:
 
 
 async def read_resources(context: Agent) -> Resources:
-    """Return the resources of all nodes and workloads. A node of an earlier release counts as missing."""
+    """Return the resources of all nodes and workloads. A node whose version of Loggos lacks the request counts as missing."""
+    # The request RECENT needs no argument, so True is a placeholder.
     replies, missing = await ask_all(context, lambda node: context.ask(node, RECENT, True, Recent))
     measured = resources_of(replies, missing)
     resources = tuple(_with_consumer(context.machine, resource) for resource in measured.resources)
@@ -47,6 +50,7 @@ async def read_resources(context: Agent) -> Resources:
 
 def _with_consumer(machine: FleetStateMachine, resource: Resource) -> Resource:
     """If the resource is a queue of jobs that keeps growing, return it with the service that takes those jobs."""
+    # Only queues of jobs have `must_grow`: they count as scarce while they grow, or have stalled.
     if not (resource.is_scarce and KINDS[resource.kind].must_grow):
         return resource
     return replace(resource, consumer=consumer_of(map(machine.spec_of, machine.workloads), resource.owner, resource.part))
@@ -64,7 +68,10 @@ def needs_of(machine: FleetStateMachine) -> dict[str, Needs]:
 
 
 def visible_to(principal: Principal, found: Resources) -> Resources:
-    """Return the resources of the nodes and of the workloads that a user may view. Only administrators see processes' names."""
+    """Return the resources of all nodes, and of the workloads that the caller may view.
+
+    A resource's `user` is the workload or process that uses most of it. It is removed unless the caller may see it.
+    """
     visible: list[Resource] = []
     for resource in found.resources:
         if not resource.is_of_node and not allows(principal, FleetRight.VIEW, resource.owner):
@@ -78,7 +85,7 @@ def visible_to(principal: Principal, found: Resources) -> Resources:
 
 
 def _may_see_main_user(principal: Principal, resource: Resource) -> bool:
-    """Return whether the caller may learn which workload or process uses most of a resource."""
+    """Return whether the caller may learn what uses most of a resource. Only administrators see the names of processes."""
     if principal.is_unrestricted:
         return True
     main_user = resource.user

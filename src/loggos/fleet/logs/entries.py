@@ -1,4 +1,9 @@
-"""The entries of a log, the queries for them, and the pages in which they travel."""
+"""The entries of an application's log, the queries for them, and the pages in which nodes return them.
+
+A *task* is one replica of a service, or one attempt of a batch job. A *workload* is that service or job, and an *application* is
+a group of workloads. Each node stores the output of its own tasks, which a supervising process, the *shim*, captures. A client
+requests one `Page` at a time from each node's *agent* process, and merges the pages by the entries' keys.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +16,9 @@ import msgspec
 from loggos.fleet.runner import log_text
 from loggos.fleet.runner.log_text import contains, readable
 
-NOTICES: Final = log_text.NOTICES
-NEVER_US: Final = log_text.NEVER_US
-TEXTS_MAX: Final = 16
+NOTICES: Final = log_text.NOTICES  # the name of a third stream, in which the shim reports dropped lines
+NEVER_US: Final = log_text.NEVER_US  # a time that is later than any entry
+TEXTS_MAX: Final = 16  # the most search texts in one filter
 TEXT_CHARS_MAX: Final = 1_000
 
 Key = tuple[int, int, str, int]  # the time, task, stream and offset of an entry, by which entries are ordered
@@ -21,7 +26,7 @@ Key = tuple[int, int, str, int]  # the time, task, stream and offset of an entry
 # - "search" reads by time, up to the present.
 # - "begin" does too, but leaves the entries that may still grow to a later "follow".
 # - "follow" continues from a Position.
-# - "ship" is like "follow", but also waits to see whether the last line introduces a traceback.
+# - "ship" copies entries to a Kafka topic. It is like "follow", but waits to see whether the last line starts a traceback.
 Mode = Literal["search", "begin", "follow", "ship"]
 Texts = Annotated[tuple[Annotated[str, msgspec.Meta(max_length=TEXT_CHARS_MAX)], ...], msgspec.Meta(max_length=TEXTS_MAX)]
 
@@ -29,13 +34,13 @@ Texts = Annotated[tuple[Annotated[str, msgspec.Meta(max_length=TEXT_CHARS_MAX)],
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One line of a task's output, or all lines of a traceback. `task`, `stream` and `offset` identify it."""
 
-    time_us: int  # by its node's clock, when its first byte was captured; 0 if an older shim has captured it
+    time_us: int  # when the first byte was captured, by the node's clock; 0 if the shim was too old to record times
     task: int
     stream: str  # "stdout", "stderr" or NOTICES
-    offset: int
+    offset: int  # the position of the entry's first byte in its stream
     node: int
     workload: str
-    release: int  # that started the task, or 0 if there is none
+    release: int  # the number of the application's deployment that started the task, or 0 if there is none
     raw: str  # without the last newline; bytes that are not UTF-8 are written as \xff
 
     @property
@@ -62,7 +67,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     until_us: int = NEVER_US
     texts: Texts = ()
     ignores_case: bool = False
-    task: int = 0
+    task: int = 0  # the only task to read, or 0 for all
 
     def admits_text(self, entry: Entry) -> bool:
         """Return whether an entry has one of the texts. A notice always passes, since the dropped lines may have had one."""
@@ -70,14 +75,17 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Query(Filter, frozen=True, kw_only=True):
-    """A filter for one page of the entries of an application, of one `workload` of it, or of a workload without one."""
+    """Asks for one page of the entries that pass a filter.
+
+    The entries are those of an `application`, of one `workload` in it, or of a `workload` that belongs to no application.
+    """
 
     application: str = ""
-    first_task: int = 0  # earlier tasks belonged to a removed application of the same name
+    first_task: int = 0  # Tasks with lower ids belonged to a removed application of the same name.
     workload: str = ""
     is_backward: bool = False  # the newest entry comes first
     after: Key | None = None  # the page begins beyond this key, in its direction
-    entries_max: int = 0  # that the caller needs of the page, or 0 if it needs all
+    entries_max: int = 0  # the most entries that the caller needs, or 0 for a full page
 
     def admits(self, entry: Entry) -> bool:
         """Return whether an entry of the application belongs to this page or a later one."""
@@ -90,27 +98,32 @@ class Query(Filter, frozen=True, kw_only=True):
 
 
 class Position(msgspec.Struct, frozen=True):
-    """How far one node's logs have been read, whatever its clock did. The default is their beginning."""
+    """How far one node's logs have been read. It uses offsets, so no change of the clock affects it. The default is the start."""
 
-    serial: int = 0  # of the last task that is known; the node numbers its tasks in the order of their starts
-    offsets: dict[int, tuple[int, int, int]] = {}  # of stdout, stderr and NOTICES, for the known tasks that may have more
+    # The node numbers its tasks in the order of their starts. This is the number of the last task whose reading has begun.
+    serial: int = 0
+    # By task id: the offsets that were reached in stdout, stderr and NOTICES. A task that has ended and was read in full is left
+    # out.
+    offsets: dict[int, tuple[int, int, int]] = {}
 
 
 class Page(msgspec.Struct, frozen=True):
     """Entries of one node. They are compressed, so that agents pass them on without decoding them."""
 
     data: bytes = b""
-    next: Key | None = None  # `after` for the following page, if there may be one
-    position: Position | None = None  # after these entries, or where a search by time ends
-    has_more: bool = False  # from `position`, at once
+    next: Key | None = None  # the query's `after` for the following page, or None if this page is the last
+    # where to continue after these entries; in a search by time, the position at which the search ends
+    position: Position | None = None
+    has_more: bool = False  # Further entries can be read from `position` without waiting.
     is_settling: bool = False  # an entry is held back for a moment, because a traceback may continue it
-    skipped_bytes: int = 0  # were deleted before they could be read from the position
+    skipped_bytes: int = 0  # how much output after the requested position was deleted before it could be read
     begun_us: int = 0  # when the node's disk was first used
     trimmed_us: int = 0  # earlier entries may have been deleted for lack of space
-    unstamped: dict[int, str] = {}  # the tasks that only the route `fleet.logs` can read, with their workloads
-    absent: tuple[int, ...] = ()  # the tasks that the cluster has placed on the node, and of which it has nothing
-    note: str = ""  # what may be missing
-    failure: str = ""  # why there are no entries
+    # The workload of each task whose output was stored without times. Only the endpoint `fleet.logs` can read such output.
+    unstamped: dict[int, str] = {}
+    absent: tuple[int, ...] = ()  # the tasks that the cluster has placed on the node, but of which the node has no output
+    note: str = ""  # a remark for the user about entries that may be missing
+    failure: str = ""  # why the page could not be read, or ""
 
     def entries(self) -> list[Entry]:
         """Return the entries."""
@@ -118,7 +131,7 @@ class Page(msgspec.Struct, frozen=True):
 
 
 def packed(entries: Sequence[Entry]) -> bytes:
-    """Return the `data` of a page."""
+    """Return entries as the `data` of a page: JSON, compressed at zlib's fastest level."""
     return zlib.compress(msgspec.json.encode(entries), 1)
 
 
@@ -126,7 +139,7 @@ class LogArchive(Protocol):
     """A copy of applications' logs away from their nodes. Its methods raise LoggosError or OSError if it cannot be read."""
 
     async def nodes(self, query: Query) -> Collection[int]:
-        """Return the nodes of which it may have entries for the query, including those that have been removed."""
+        """Return the nodes whose entries the archive may have for the query, including nodes that have left the cluster."""
         ...
 
     async def read(self, query: Query, node: int) -> Page:

@@ -1,7 +1,10 @@
-"""An agent's access to the stamped output on its node, and to that on the others through their agents.
+"""Lets an agent read and erase the output of tasks, on its own node and, through the other agents, on the other nodes.
 
-Output is *stamped* if the time of each line was recorded, so that it can be searched and merged. The node's runner stores it. The
-agent says which application it belongs to and for how long to keep it.
+A *task* is one replica of a service or batch job, and an *application* is a group of those services and jobs. Each node has two
+processes for them. The *runner* starts the tasks and stores their output. The *agent* follows the cluster's replicated state
+(`machine`), and informs the runner which application the output belongs to and for how long to keep it.
+
+Output is *stamped* if the time of each line was recorded, so that it can be searched and merged. Older versions recorded none.
 """
 
 from __future__ import annotations
@@ -26,17 +29,17 @@ if TYPE_CHECKING:
     from loggos.fleet.runner.client import RunnerClient
 
 SILENT: Final = "does not respond"  # the `failure` of a page whose node cannot be reached
-READS_MAX: Final = 4  # at a time, each of which is a process
-READ_TIMEOUT_S: Final = 5.0  # a runner cuts a scan short after a second
+READS_MAX: Final = 4  # the most concurrent reads, since the runner forks a process for each
+READ_TIMEOUT_S: Final = 5.0  # This is ample, because a runner cuts a scan short after a second.
 ERASE_TIMEOUT_S: Final = 15.0
-ERASE_PAUSE_S: Final = 0.05
-WRITTEN_WAIT_S: Final = 3_600.0
-RETRY_S: Final = 2.0  # while the runner is absent, or has yet to remove some output
-OLDER_RUNNER_RETRY_S: Final = 600.0
+ERASE_PAUSE_S: Final = 0.05  # between two checks of whether the runner has finished erasing
+WRITTEN_WAIT_S: Final = 3_600.0  # the longest that `written` waits
+RETRY_S: Final = 2.0  # between attempts while the runner is absent, or has yet to remove some output
+OLDER_RUNNER_RETRY_S: Final = 600.0  # between attempts while the runner is too old to know the call
 
 
 class ReadPage(msgspec.Struct, frozen=True):
-    """A request to another agent."""
+    """Asks a node for one page of entries. `mode` says whether to read by time, or to continue from `position`."""
 
     query: Query
     mode: Mode
@@ -55,13 +58,14 @@ class NodeLogs:
         agent.env.spawner.spawn(self._keep_runner_informed(), "log retention")
 
     async def label(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
-        """Add the source of its output to a launch."""
+        """Add the output's application and retention to a `Launch`, which is the runner's instructions to start a task."""
         return replace(launch, logs=source_of(self._agent.machine, task, spec))
 
     async def written(self, after: int) -> tuple[int, list[str]]:
-        """Wait until an application has written output since the version `after`.
+        """Wait until an application has written output since the version `after`. The runner raises the version with each write.
 
-        Returns the new version, and the applications that have written. Raises RunnerUnavailableError.
+        Returns the latest version and the applications that have written, or `after` and [] on a timeout. Raises
+        RunnerUnavailableError.
         """
         try:
             async with asyncio.timeout(WRITTEN_WAIT_S):
@@ -71,13 +75,19 @@ class NodeLogs:
         return version, applications
 
     async def read(self, application: str, position: Position) -> Page:
-        """Return an application's final entries on this node from a position on. Raises RunnerUnavailableError."""
+        """Return an application's entries on this node from a position on, for copying them to the application's Kafka topic.
+
+        An entry that may still grow is held back. Raises RunnerUnavailableError.
+        """
         if application not in self._agent.machine.applications:
             return Page(position=position)
         return await self._read_page(ReadPage(query_of(self._agent.machine, application), "ship", position), [])
 
     async def ask(self, node: int, request: ReadPage) -> Page:
-        """Return a page of any node, or its failure. An older agent or runner has only unstamped output."""
+        """Return a page of any node, or a page with the `failure`.
+
+        If the node is too old for the call, its tasks are `unstamped`.
+        """
         try:
             return await self._agent.ask(node, "log_page", request, Page, READ_TIMEOUT_S)
         except AgentRefusedError as error:
@@ -88,12 +98,20 @@ class NodeLogs:
             return Page(failure=SILENT)
 
     def _known(self, query: Query, node: int) -> list[Task]:
+        """Return the query's tasks that the cluster has placed on a node.
+
+        An orphaned task ran on a machine that has been replaced.
+        """
         return [task for task in known_tasks(self._agent.machine, query) if task.node == node and not task.is_orphaned]
 
     async def _read_own(self, request: ReadPage) -> Page:
         return await self._read_page(request, self._known(request.query, self._agent.config.id))
 
     async def _read_page(self, request: ReadPage, known: list[Task]) -> Page:
+        """Have the runner read a page.
+
+        It gets the `known` tasks, so that it can report those of which it has no stamped output.
+        """
         workloads = {task.id: task.workload for task in known}
         async with self._reading:
             arguments = msgspec.to_builtins(request)
@@ -122,7 +140,7 @@ class NodeLogs:
         return False
 
     async def _keep_runner_informed(self) -> None:
-        """Send the runner each application's retention whenever one changes.
+        """Send the runner each application's retention, which is the age and size of output to keep, whenever one changes.
 
         The first message covers the applications that were removed while the node was down.
         """
@@ -135,6 +153,7 @@ class NodeLogs:
                 has_changed.set()
 
         self._agent.on_change.append(on_change)
+        # The runner deletes the output of every application that is not listed, so the list must not be outdated.
         while not await self._agent.catch_up():
             await self._agent.changed(RETRY_S)
         applied = None  # the retentions that the runner has fully applied, or None if the call must be repeated
@@ -150,7 +169,8 @@ class NodeLogs:
                 if wanted != applied:
                     is_done = await self._runner.log_call("retain_logs", applications=wanted)
                     applied = wanted if is_done else None
-            except RunnerUnavailableError as error:  # which the node's monitor reports
+            # The node's health checks report an unavailable runner, so it is not logged here.
+            except RunnerUnavailableError as error:
                 applied = None
                 pause_s = OLDER_RUNNER_RETRY_S if is_unknown_call(error) else RETRY_S
             if applied is None:

@@ -1,4 +1,9 @@
-"""Which volumes backups copy, and where in Loggos files those copies are."""
+"""Decides which volumes a backup copies, where the copies are stored, and which copy fills which volume after a restore.
+
+A *volume* is a persistent directory of one replica of a service. Its *copy* is a tar file in Loggos's own distributed file
+system. A database with an *archive*, which is PostgreSQL's base backups and WAL, recovers from that archive and needs no copies.
+`managed_of(spec)` returns such traits of a service.
+"""
 
 from __future__ import annotations
 
@@ -14,22 +19,22 @@ if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
 
 COPIES_FOLDER: Final = "/fleet/volumes"
-COPY_S: Final = 55 * 60.0  # for all volumes of one service
+COPY_S: Final = 55 * 60.0  # the time limit for copying all volumes of one service
 
 
 def copy_path(volume: Volume) -> str:
-    """Return the path of a volume's copy. A restored volume takes over the one that it was filled from."""
+    """Return the path of a volume's copy. A restored volume keeps using the path of the copy that it was filled from."""
     return volume.source or f"{COPIES_FOLDER}/{volume.directory}.tar.gz"
 
 
 def spec_of_volume(tables: FleetTables, volume: Volume) -> WorkloadSpec | None:
-    """Return the specification of the task that has a volume, or else that of its service, unless that was removed."""
+    """Return the specification of the task that has a volume, or else that of its service, or None if the service was removed."""
     row = tables.holder_of(volume) or tables.workloads.get(volume.workload)
     return None if row is None else tables.spec_of(row)
 
 
 def backup_settings(tables: FleetTables, volume: Volume) -> VolumeSpec | None:
-    """Return a volume's settings if backups copy it. They never copy those of a service that has an archive."""
+    """Return a volume's settings if backups copy it, and otherwise None. A service with an archive has no volume copied."""
     spec = spec_of_volume(tables, volume)
     if spec is None or managed_of(spec).archive(spec.name) or not volume.has_data:
         return None
@@ -37,7 +42,11 @@ def backup_settings(tables: FleetTables, volume: Volume) -> VolumeSpec | None:
 
 
 def needed_copies(tables: FleetTables) -> set[str]:
-    """Return the copies to keep: all but those of deleted volumes, and of intact ones whose service has turned `backup` off."""
+    """Return the paths of the copies that must be kept.
+
+    A copy can be deleted if its volume is being deleted, or if the volume is intact (CREATED) and its service has turned `backup`
+    off.
+    """
     needed = set()
     for volume in tables.volumes:
         spec = spec_of_volume(tables, volume)
@@ -48,8 +57,9 @@ def needed_copies(tables: FleetTables) -> set[str]:
 
 
 def _with_newest_first(tables: FleetTables, copies: dict[int, str], copied_ms: Callable[[str], int | None]) -> dict[int, str]:
-    """Give replica 0 the newest copy, if the others follow its data. It becomes the primary before their nodes have joined.
+    """Return `copies`, changed so that replica 0 gets the newest copy in each database that elects its own primary, like Redis.
 
+    After a restore, replica 0 becomes the primary before the other replicas' nodes have joined, and they then take over its data.
     `copies` and the result map the id of a volume to the path of the copy that fills it.
     """
     assigned = dict(copies)
@@ -62,15 +72,17 @@ def _with_newest_first(tables: FleetTables, copies: dict[int, str], copied_ms: C
         if with_copy:
             first = volumes[0]
             newest = max(with_copy, key=lambda volume: copied_ms(copies[volume.id]) or 0)
+            # Swap the two copies. With "", a volume starts empty.
             assigned[newest.id] = copies.get(first.id, "")
             assigned[first.id] = copies[newest.id]
     return assigned
 
 
 def restore_volumes(fleet: FleetStateMachine, copied_ms: Callable[[str], int | None], wall_ms: int) -> None:
-    """In a restored state, replace each volume whose data can come back. The others are lost, and their replicas wait.
+    """After the cluster's state was restored from a backup, replace each volume whose data can come back.
 
-    `copied_ms` returns when the copy at a path was made, or None if there is none.
+    The other volumes are marked as lost, and their replicas wait for an operator. `copied_ms` returns when the copy at a path was
+    made, or None if there is none.
     """
     needed = needed_copies(fleet)
     fleet.lose_volumes()
@@ -83,7 +95,8 @@ def restore_volumes(fleet: FleetStateMachine, copied_ms: Callable[[str], int | N
         if volume.id in copies:
             fleet.refill_volume(volume, copies[volume.id], wall_ms)
         elif (row := fleet.workloads.get(volume.workload)) is not None:
-            # A database's replica fills itself from the archive or from the others. One on a replaced machine has no copy yet.
+            # This volume has no copy, perhaps because its machine was replaced. A database's replica can still start empty, and
+            # get its data from the archive or from the replicas that have copies.
             managed = managed_of(fleet.spec_of(row))
             if managed.archive(row.name) or (managed.is_database and row.name in copied):
                 fleet.refill_volume(volume, "", wall_ms)

@@ -4,6 +4,11 @@ The rest of the fleet asks these traits instead of testing for a kind of service
 `service.py` with a subclass of `Managed`, which must be pure, because the fleet's state machine uses it. The code of a kind that
 needs that state machine is in a higher layer, in modules that are called its *parts*. A process loads only the parts that it
 needs. Each part fits a protocol in the `managed_parts.py` of agent/, export/, fleet_file/, relay/ or rules/.
+
+The *fleet* is the part of Loggos that runs services and batch jobs (*workloads*), which users declare in a TOML *fleet file*. A
+*revision* is one version of a workload's specification, and an *instance* is one replica of a database. A database's *archive* is
+its continuous backup in an S3 bucket. The *relay* on each node forwards local connections from a fixed loopback port, a service's
+*stable address*, to that service's replicas.
 """
 
 from __future__ import annotations
@@ -23,16 +28,19 @@ class Managed:
     table = ""  # the table that declares it in a fleet file, such as "postgres"
     package = ""  # the Python package with its parts
     noun = "service"  # what messages call it
-    level = 0  # the feature level that added its field to the specification, if that is above SPEC_LEVEL
+    # The feature level (the version that all nodes must have reached) that this kind needs, or 0 if it needs no more than
+    # any other workload.
+    level = 0
 
     # --- databases ---
-    # A database keeps an application's data. It is no member of releases, which wait for it. It has an account of its own, only
-    # its fleet file can scale it, and a session on it runs its clients.
+    # A database keeps an application's data. It is not part of the application's deployments (releases), which wait for it to be
+    # ready. It runs under an operating system account of its own, and only its fleet file can scale it. An interactive session on
+    # it runs its client programs, such as psql.
     is_database = False
-    is_synchronous = False  # an acknowledged write is on the primary and on one named standby
-    needs_majority = False  # its own replicas elect its primary, which copies writes to them after it has acknowledged those
+    is_synchronous = False  # Every acknowledged write is stored on the primary and on one designated standby.
+    needs_majority = False  # Its replicas elect the primary by majority, and replication is asynchronous.
     is_flushed = False  # a backup first calls `db.flush`, which brings its archive up to date
-    is_drilled = False  # restore drills test its archive
+    is_drilled = False  # Its backups are tested by drills, which restore them into a scratch instance.
     rotates = False  # `loggos db rotate` can change its credentials
     has_job_queues = False  # the services that use it can be scaled by the lengths of its queues
     has_superuser = False  # a session can sign in to it as its superuser
@@ -45,18 +53,19 @@ class Managed:
     is_unprivileged = False  # its command never runs as root
     has_environment = False  # its node provides a Python environment for its command
     checks_own_address = False  # its instances get the port of its stable address in $LOGGOS_STABLE_PORT
-    slow_starts = ""  # what keeps a replica from being ready, in words that can follow "as during"
+    slow_starts = ""  # why a replica may be slow to become ready, for a message that continues "as during ..."
 
     # --- how its resources are planned ---
     uses_many_cores = False  # one replica can use several cores
     cache_share = 0.0  # the share of its memory that it fills with a cache in time, whatever its load
-    memory_caveat = ""  # a sentence that says why its reservation is never lowered by its use
+    memory_caveat = ""  # a sentence for the user that says why low use is no reason to reserve less memory for it
     # The environment variable that gives it its reservation in MiB. It sizes itself by that, so low use is no reason to lower it.
     memory_variable = ""
 
     # --- built-in services, such as the proxy ---
-    # A built-in service runs this command of Loggos, which reloads its profile and answers the runner's watchdog. A cluster has
-    # one, which belongs to no project. Its workload and its account have the name of its table.
+    # A built-in service runs this command of Loggos. The command reloads its credentials file (profile), and answers the watchdog
+    # of the node's runner process. A cluster has one such workload of each kind, which belongs to no user's project. The workload
+    # and its operating system account are named after `table`.
     own_command: tuple[str, ...] = ()
     serves_routes = False  # the requests to all routed services pass through it
     has_node_port = False  # it listens on its node's `proxy_port` by default, so a node cannot run two of its replicas
@@ -66,11 +75,11 @@ class Managed:
         return False
 
     def change_problem(self, present: WorkloadSpec, wanted: WorkloadSpec) -> tuple[str, str] | None:
-        """Return the key and the reason if the data of a stable revision cannot run under the `wanted` one."""
+        """Return the fleet file's key and the reason if the `present` revision's data is unusable under `wanted`, or None."""
         return None
 
     def loss(self, present: WorkloadSpec, wanted: WorkloadSpec) -> str:
-        """Return how a change of its settings would delete data, in words that can follow "may not", or ""."""
+        """Return how a change of its settings would delete data, or "". The words complete the error "user NAME may not ..."."""
         return ""
 
     def warnings(self, spec: WorkloadSpec) -> Iterable[str]:
@@ -78,11 +87,15 @@ class Managed:
         return ()
 
     def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
-        """Return the names of the variables that a workload gets for using it, apart from its address."""
+        """Return the names of the environment variables that a client workload gets for this service, apart from its address.
+
+        The names begin with `prefix`. `is_only` says that the client uses no other service of this kind, and so also gets the
+        conventional variable, such as DATABASE_URL.
+        """
         return ()
 
     def role_problem(self, name: str, access: str) -> str:
-        """Return why it cannot have this among its `database_roles`, or ""."""
+        """Return why a fleet file cannot declare the database role `name` with this `access`, or "" if it can."""
         return f"this kind of {self.noun} has no roles"
 
     def exposes_superuser(self, spec: WorkloadSpec) -> bool:
@@ -102,7 +115,7 @@ class Managed:
         return ""
 
     def growing_share(self, spec: WorkloadSpec) -> float:
-        """Return the share of any further memory that it would take for its cache."""
+        """Return the share of any additional memory that its cache would take, which is 0 if the cache has a fixed size."""
         return self.cache_share
 
     def connections_max(self, spec: WorkloadSpec) -> int:

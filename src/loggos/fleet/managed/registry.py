@@ -1,4 +1,8 @@
-"""The list of managed services. No other module outside a service's package names it."""
+"""Lists the managed services, which are those that Loggos itself operates, and finds the one that a workload belongs to.
+
+A *workload* is any service or batch job that the cluster runs. Each `Managed` holds the traits of one kind. Other modules get the
+traits from here, and name no kind themselves.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +19,11 @@ if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
 
 DATABASES: Final[tuple[Managed, ...]] = (POSTGRES, REDIS)
-BUILT_IN: Final[dict[str, Managed]] = {PROXY_SERVICE.table: PROXY_SERVICE}  # by the name of its one workload
-WITH_TABLES: Final = (*DATABASES, *BUILT_IN.values())  # which a fleet file can describe
-MANAGED: Final = (*WITH_TABLES, DRILL)
-UNMANAGED: Final = Managed()
+# The services that run Loggos's own code, by the name of their single workload. The reverse proxy is the only one.
+BUILT_IN: Final[dict[str, Managed]] = {PROXY_SERVICE.table: PROXY_SERVICE}
+WITH_TABLES: Final = (*DATABASES, *BUILT_IN.values())  # the kinds that a user can declare with a table in a fleet file
+MANAGED: Final = (*WITH_TABLES, DRILL)  # DRILL is the temporary task that tests a PostgreSQL backup by restoring it.
+UNMANAGED: Final = Managed()  # the default traits, which a user's own workloads have
 
 
 def managed_of(spec: WorkloadSpec) -> Managed:

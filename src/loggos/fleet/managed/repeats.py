@@ -1,11 +1,14 @@
-"""Lets a costly periodic check of a database be skipped while nothing has been written to that database."""
+"""Lets a costly periodic check of a database be skipped while nothing has been written to that database.
+
+The check is skipped once it has passed PASSES_MIN times in the same state of the database, but for at most SKIP_S.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
-# A state needs this many passes, because a commit becomes visible only after it has been written, and a sign-in may have been
-# under way during the first check.
+# One pass is not enough. The state changes when a commit is written, which is before the commit becomes visible, and a client
+# may have been signing in during the first check.
 PASSES_MIN: Final = 2
 SKIP_S: Final = 60.0  # the longest time without a check
 
@@ -22,7 +25,10 @@ class Repeats:
         self._passed_s = 0.0
 
     def is_needed(self, state: object, now_s: float) -> bool:
-        """Return whether to check. A check that is not followed by `passed` has failed."""
+        """Return whether the check must run.
+
+        The caller calls `passed` after a successful check, and nothing after a failed one.
+        """
         if state is None or state != self._state:
             self._state = state
             self._passes = 0

@@ -1,6 +1,9 @@
 """The status of databases, as a node's page /databases and the endpoints `db.*` return it.
 
 The fields are keys of the JSON of `loggos db ls` and `loggos db show`.
+
+A database is a PostgreSQL, whose replicas Patroni manages, or a Redis. An *instance* is one replica. The *archive* is a
+PostgreSQL's base backups and WAL. A *test commit* is a write that Loggos makes periodically to check that the database works.
 """
 
 from __future__ import annotations
@@ -20,7 +23,10 @@ LOCKS: Final = "database_locks"  # the kind of the problem of blocked queries
 
 
 class InstanceView(msgspec.Struct, frozen=True):
-    """One replica of a database. `state` is Patroni's, or the fleet's while Patroni reports none. Then `role` is ""."""
+    """One replica of a database.
+
+    `state` comes from Patroni. While Patroni reports none, it is the task's state, and `role` is "".
+    """
 
     replica: int
     node: int
@@ -31,7 +37,7 @@ class InstanceView(msgspec.Struct, frozen=True):
 
 
 class Activity(msgspec.Struct, frozen=True):
-    """What a primary has measured. The fields are metrics of the history, and None if they are not known."""
+    """The load that a primary has measured. Each field is also recorded as a metric, and is None if it is not known."""
 
     data_bytes: int | None = None
     connections: int | None = None
@@ -39,7 +45,7 @@ class Activity(msgspec.Struct, frozen=True):
     commits_per_s: float | None = None
     slowest_s: float | None = None  # the highest mean time of a statement since the previous measurement
     lock_waiters: int | None = None  # the sessions that are stuck behind a lock (postgres/locks.py)
-    refused_per_s: float | None = None  # connections
+    refused_per_s: float | None = None  # the rate of refused connections
 
     @property
     def connections_text(self) -> str:
@@ -48,11 +54,11 @@ class Activity(msgspec.Struct, frozen=True):
 
 
 class QueueView(msgspec.Struct, frozen=True):
-    """A queue of a job library: the `jobs` that wait for a worker, and for how long none was taken, if that is unusual."""
+    """A queue of a job library, such as Celery, in a Redis. `jobs` is the number of jobs that wait for a worker."""
 
     name: str  # from `queue_name`
     jobs: int
-    stalled_s: int = 0
+    stalled_s: int = 0  # for how long no job was taken, if that is unusually long, and otherwise 0
 
 
 def queue_name(name: str, database: int) -> str:
@@ -87,7 +93,7 @@ class LockSession(msgspec.Struct, frozen=True):
     state: str
     open_s: float  # the age of its transaction
     waited_s: float
-    blocked_by: tuple[int, ...]
+    blocked_by: tuple[int, ...]  # the pids of the sessions that it waits for
     text: str
 
 
@@ -103,9 +109,9 @@ class RotationView(msgspec.Struct, frozen=True):
     """The latest rotation of a database's credentials. `step` is "adding", "restarting", "retiring" or "done"."""
 
     name: str
-    round: int  # how many have begun
+    round: int  # how many rotations have begun
     step: str
-    waits_for: tuple[str, ...] = ()
+    waits_for: tuple[str, ...] = ()  # what keeps the present step from ending
     caveat: str = ""  # a sentence about the passwords that have not changed
 
 
@@ -124,12 +130,12 @@ class DatabaseView(msgspec.Struct, frozen=True):
     state: str
     instances: tuple[InstanceView, ...]
     archive: ArchiveStatus
-    used_by: tuple[str, ...] = ()
-    waiting: tuple[str, ...] = ()  # a sentence for each replica that waits for its volume
+    used_by: tuple[str, ...] = ()  # the workloads that are its clients
+    waiting: tuple[str, ...] = ()  # a sentence for each replica that cannot start until its data directory (volume) is available
     failover_obstacle: str = ""  # why no running standby is promoted, and what to do
     warnings: tuple[str, ...] = ()  # a sentence for each extension or library that it runs without
     wrote_ms: int = 0  # the Unix time of the last test commit, or 0 if there was none
-    unchecked: str = ""  # why it gets no test commits, if that is no problem
+    unchecked: str = ""  # why the database gets no test commits, if the reason is not a fault
     activity: Activity | None = None
     problems: tuple[Finding, ...] = ()
     replicas: int = 0  # how many instances it should have
@@ -137,13 +143,13 @@ class DatabaseView(msgspec.Struct, frozen=True):
     has_archive: bool = True
     upgrade: str = ""  # a sentence while a change of its major version runs, or awaits confirmation
     is_rotating: bool = False  # its former credentials may still work
-    suspended: tuple[str, ...] = ()  # for a restored copy: what was turned off, and how to turn it on
+    suspended: tuple[str, ...] = ()  # for a restored copy: which activities were turned off, and how to turn them on
     queues: tuple[QueueView, ...] | None = None  # None unless its primary has measured them
     connections: tuple[ServiceConnections, ...] = ()  # of the services in `used_by`
 
     @property
     def notices(self) -> tuple[str, ...]:
-        """The sentences that an owner should read, apart from failures."""
+        """The sentences that the database's operator should read, apart from failures."""
         rotation = ""
         if self.is_rotating:
             rotation = f"Its credentials are being rotated. `loggos db rotate {self.name}` shows the progress."
@@ -156,7 +162,7 @@ class DatabaseView(msgspec.Struct, frozen=True):
 
     @property
     def is_writable(self) -> bool:
-        """Whether it can commit."""
+        """Whether the database can commit. It still can with a missing standby, damaged data, or queries that wait for a lock."""
         return self.state in ("ready", "degraded", "damaged", "blocked")
 
     @property

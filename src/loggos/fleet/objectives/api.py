@@ -1,7 +1,10 @@
-"""Serves each routed service's standing: whether it meets its objective.
+"""Serves the *standing* of each service that has routes: whether it meets its objective (SLO) for availability and latency.
 
-The agent that is called asks all agents for the requests that their proxies have counted, and for the results of their probes. It
-adds these up to the `Evidence` of each service, which evidence.py judges.
+Each node has a reverse proxy that counts visitors' requests, and an *agent* process that stores those counts in its *history*.
+The history has *steps*, which are intervals, at three resolutions. Agents also send *probes*, which are test requests.
+
+The agent that is called asks all agents for their counts, and for the results of their probes. It adds these up to the `Evidence`
+of each service, from which `standing_of` derives the standing.
 """
 
 from __future__ import annotations
@@ -34,14 +37,16 @@ if TYPE_CHECKING:
     from loggos.fleet.machine.state_machine import FleetStateMachine
 
 FINE_STEP_S: Final = 10  # the shortest step in which the latest minutes are read
-_FINEST: Final = 0  # the positions among the history's resolutions, like HOURLY
+_FINEST: Final = 0  # Indexes into the history's resolutions: one step per sample, and one per 5 minutes. HOURLY is the third.
 _COARSE: Final = 1
 _METRICS: Final = ("requests", "errors", "refused", "delayed", *MISS_METRICS)
-_USUAL_METRICS: Final = ("requests", "errors", "abandoned", "left", "hanging")  # show how many requests usually get no response
+# These show how many requests usually get no response. A request is "abandoned" if its client left after the response was late,
+# "left" if the client left earlier, and "hanging" if it is still waiting.
+_USUAL_METRICS: Final = ("requests", "errors", "abandoned", "left", "hanging")
 
 
 class ObjectivesApi:
-    """Serves `routes`, and probes the services."""
+    """Serves the endpoint "objectives.standing", and starts this node's probes. The agent adds `routes` to its API server."""
 
     def __init__(self, context: Agent) -> None:
         self._context = context
@@ -54,11 +59,14 @@ class ObjectivesApi:
 
 
 def selections(names: Sequence[str], now_s: int, sample_s: int) -> tuple[Selection, Selection, Selection]:
-    """Return what to ask each node: an earlier week by the hour, HISTORY_S in coarse steps, and 5 to 10 minutes in fine ones."""
+    """Return the three ranges of history to request from each node, oldest first. The history has a sample every `sample_s`.
+
+    They are a week (USUAL_S) by the hour, then 6 hours (HISTORY_S) in coarse steps, and the last 5 to 10 minutes in fine steps.
+    """
     coarse_step_s = resolutions(sample_s)[_COARSE].step_s
     fine_step_s = max(sample_s, FINE_STEP_S)
-    settled_s = now_s - 1 - (now_s - 1) % sample_s  # all nodes have stored their samples up to here
-    fine_start_s = settled_s - settled_s % coarse_step_s - coarse_step_s
+    settled_s = now_s - 1 - (now_s - 1) % sample_s  # the last sample time before this second, which all nodes have stored
+    fine_start_s = settled_s - settled_s % coarse_step_s - coarse_step_s  # the start of the last complete coarse step
     coarse_start_s = fine_start_s - HISTORY_S
     hourly_end_s = coarse_start_s // HOUR_S * HOUR_S
     services = tuple(names)
@@ -76,13 +84,13 @@ class RecordedRequests:
         # By service, and then by the start and end of a step: the count of each metric.
         self._sums: dict[str, dict[tuple[int, int], Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
         self._sampled_s = Counter[int]()  # by node: the time that its samples cover, without the hourly steps
-        # By service and node: whether the node's proxy counted slow requests in its last step.
+        # By service and node: whether the node's proxy measured response times in its last step, and so counted slow requests.
         self._is_timed: dict[str, dict[int, bool]] = defaultdict(dict)
-        self._with_queue: set[str] = set()  # the services for which a proxy has counted a queue
+        self._with_queue: set[str] = set()  # the services for which a proxy has reported the metrics of its request queue
 
     def add(self, node: int, step_s: int, page: Page) -> None:
-        """Add a page, which follows the node's earlier ones."""
-        is_recent = step_s < HOUR_S
+        """Add a page of a node's history, whose steps last `step_s`. Each node's pages must be added in the order of time."""
+        is_recent = step_s < HOUR_S  # The hourly steps only show what is usual.
         for step in page.steps:
             if is_recent:
                 self._sampled_s[node] += round(step.seconds)
@@ -99,7 +107,10 @@ class RecordedRequests:
     def evidence(
         self, name: str, probes: dict[int, Probed], release_times: Sequence[tuple[int, str]] = (), created_s: int = 0
     ) -> Evidence:
-        """Return all that is known about a service. Steps that end by `created_s` belong to an earlier service of this name."""
+        """Return all that is known about a service. Steps that end by `created_s` belong to an earlier service of this name.
+
+        `probes` has the results by node, and `release_times` the Unix time and the name of each deployment.
+        """
         steps: list[Step] = []
         earlier: list[Step] = []
         for (start_s, end_s), sums in sorted(self._sums[name].items()):
@@ -129,7 +140,10 @@ def _counts_of(sums: Counter[str]) -> Counts:
 
 
 def _release_times(machine: FleetStateMachine, spec: WorkloadSpec) -> list[tuple[int, str]]:
-    """Return the Unix time and the name of each release of a service's application, or else of each of its own revisions."""
+    """Return the Unix time and the name of each deployment of a service, so that a fault can be related to one.
+
+    These are the releases of its application, or its own revisions if it belongs to no application.
+    """
     if spec.application:
         releases = machine.releases_of(spec.application)
         return [(release.wall_ms // 1000, f"release {release.number} of {spec.application}") for release in releases]
@@ -145,6 +159,7 @@ class _NodeShare(NamedTuple):
 
 
 async def _read_share(context: Agent, node: int, specs: Sequence[WorkloadSpec], now_s: int) -> _NodeShare:
+    """Fetch one node's request counts and probe results for these services."""
     pages = []
     for selection in selections([spec.name for spec in specs], now_s, context.section.sample_s):
         while selection.start_s:  # the last page has 0 as `next_s`
@@ -163,6 +178,7 @@ def _has_probe(spec: WorkloadSpec) -> bool:
 def _evidence_of(
     machine: FleetStateMachine, spec: WorkloadSpec, recorded: RecordedRequests, shares: dict[int, _NodeShare]
 ) -> Evidence:
+    """Return a service's evidence, completed with what the cluster's replicated state (`machine`) says about the service."""
     probes = {node: share.probes[spec.name] for node, share in shares.items() if spec.name in share.probes}
     application = machine.applications.get(spec.application)
     created_s = application.created_wall_ms // 1000 if application else 0

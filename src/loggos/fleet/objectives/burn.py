@@ -10,6 +10,8 @@ during an episode whose misses cannot be chance.
 A missed objective *burns* when a long and a short window both exceed a threshold (the SRE Workbook, "Alerting on SLOs"). The
 Workbook's thresholds assume three nines. With two, they would take 9 minutes to notice an outage, and hours for 10 % of errors.
 So they are capped, and an outage has a window of its own.
+
+Loggos uses the verdict for a service's status and alerts. `judge` is the entry point.
 """
 
 from __future__ import annotations
@@ -25,17 +27,20 @@ import msgspec
 
 from loggos.fleet.objectives.standing import Burn, Counts, State
 
-HISTORY_S: Final = 6 * 3600
+HISTORY_S: Final = 6 * 3600  # how far back the steps reach
 HOUR_S: Final = 3600
-QUIET_S: Final = 300
-RECOVERING_S: Final = 60  # within the budget, after which a miss is not urgent
-RELAPSE_S: Final = 1800  # a miss that returns within this time must stay away for as long, so that a problem does not flap
-PERSISTENCE_S: Final = 30  # from the first to the last miss; a restart or one visitor's page is shorter
-SLOW_BURN_S: Final = 3 * 3600  # of an episode at any rate above the budget
-MISSES_MIN: Final = 3
+QUIET_S: Final = 300  # An episode can end after this long within the budget.
+RECOVERING_S: Final = 60  # After this long within the budget, an open episode can count as recovering, and stops burning.
+# An episode that begins within this time of the previous one needs as much quiet time to end, so that an alert does not flap.
+RELAPSE_S: Final = 1800
+# An episode burns only if its misses span this time. Those of a restart, or of one visitor's page, span less.
+PERSISTENCE_S: Final = 30
+SLOW_BURN_S: Final = 3 * 3600  # An episode that has lasted this long burns slowly at any rate above the budget.
+MISSES_MIN: Final = 3  # Fewer misses may always be chance.
 SURPRISE_MIN: Final = 12.0  # misses cannot be chance if the budget gives them a probability below e ** -12
 BUDGET_MARGIN: Final = 1.5  # A window's threshold is at least this many times the budget.
-EVIDENCE: Final = 10  # the requests that "met" needs, and the misses that must fail to appear for an episode to end
+# "met" needs this many requests. An episode ends only after enough requests for this many misses at the episode's rate.
+EVIDENCE: Final = 10
 
 
 class Step(NamedTuple):
@@ -44,7 +49,7 @@ class Step(NamedTuple):
     start_s: int
     end_s: int
     counts: Counts
-    left: int = 0  # those of them whose clients left without a response, before it was late
+    left: int = 0  # the requests whose clients left before the response was late; this module does not count them as misses
 
 
 class Window(NamedTuple):
@@ -56,14 +61,16 @@ class Window(NamedTuple):
     share_max: float
 
     def threshold(self, budget: float) -> float:
-        """Return the share of misses from which it burns, which is never within the budget, and never out of reach."""
+        """Return the share of misses at which this window burns. It is above the budget, and below 1 even for a large budget."""
         capped = min(self.factor * budget, self.share_max)
         halfway_to_all = (1 + budget) / 2
         lowest = min(BUDGET_MARGIN * budget, halfway_to_all)
         return max(capped, lowest)
 
 
+# An outage is half of all requests missing, whatever the budget.
 OUTAGE: Final = Window(long_s=180, short_s=60, factor=float("inf"), share_max=0.5)
+# The factors are the Workbook's: 14.4 spends 2 % of a 30-day budget in an hour, and 6 spends 5 % in 6 hours.
 WINDOWS: Final = (
     Window(long_s=HOUR_S, short_s=300, factor=14.4, share_max=0.05),
     Window(long_s=HISTORY_S, short_s=1800, factor=6.0, share_max=0.03),
@@ -71,14 +78,17 @@ WINDOWS: Final = (
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """`counts` are those since `since_s` if an episode is open, and otherwise those of the last hour since `recovered_s`."""
+    """Whether the objective is "met", "missed" or "unknown". Times are Unix times, or 0.
+
+    `counts` covers the time since `since_s` if that is set. Otherwise it covers the last hour, but nothing before `recovered_s`.
+    """
 
     state: State = "unknown"
     counts: Counts = Counts()
     burn: Burn = ""
-    since_s: int = 0
-    last_miss_s: int = 0  # of the open episode
-    recovered_s: int = 0
+    since_s: int = 0  # when the open episode began
+    last_miss_s: int = 0  # the end of the open episode's last bad step
+    recovered_s: int = 0  # the end of the last bad step of an earlier episode that was significant
     is_recovering: bool = False  # the open episode seems to be over
 
 
@@ -102,7 +112,9 @@ def total(steps: Sequence[Step], after_s: float = 0) -> Counts:
 
 
 class _Episode(NamedTuple):
-    first: int  # positions of steps
+    """The indexes of an episode's first and last bad steps. It is *significant* if its misses cannot be chance."""
+
+    first: int
     last: int
     is_significant: bool
     is_open: bool
@@ -128,7 +140,10 @@ class _Sums:
         return missed / max(requests, 1)
 
     def _surprise(self, first: int, last: int) -> float:
-        """Return the exponent of Chernoff's bound on the probability of these steps' misses, or 0 if they are few."""
+        """Return how unlikely these steps' misses are if the service keeps its budget, or 0 if they are few or within the budget.
+
+        By Chernoff's bound for the binomial distribution, their probability is at most e ** -result.
+        """
         missed, requests = self.between(first, last)
         allowed = self.budget * requests
         if missed < max(MISSES_MIN, allowed):
@@ -137,18 +152,24 @@ class _Sums:
         return sum(count * log(count / expected) for count, expected in outcomes if count)
 
     def _is_significant(self, first: int, last: int) -> bool:
-        """Return whether misses cannot be chance. A brief episode may spend the budget of the last QUIET_S."""
+        """Return whether the misses of the steps from `first` to `last` cannot be chance.
+
+        An episode shorter than PERSISTENCE_S is judged together with the steps of the last QUIET_S, which dilutes a brief burst.
+        """
         if self.steps[last].start_s - self.steps[first].start_s < PERSISTENCE_S:
             first = min(first, bisect_right(self._ends_s, self._ends_s[last] - QUIET_S))
         return self._surprise(first, last) >= SURPRISE_MIN
 
     def began_s(self, episode: _Episode) -> int:
-        """Return the most likely start of the fault. A stray miss may have opened the episode before it."""
+        """Return the most likely start of the fault, which is the bad step from which the misses are most surprising.
+
+        A stray miss may have opened the episode earlier.
+        """
         starts = (position for position in range(episode.first, episode.last + 1) if self.steps[position].counts.missed)
         return self.steps[max(starts, key=lambda position: self._surprise(position, episode.last))].start_s
 
     def would_have_shown(self, first: int, last: int, requests: int) -> bool:
-        """Return whether enough of `requests` would have missed, if they had fared like the steps from `first` to `last`."""
+        """Return whether this many `requests` would have EVIDENCE misses at the rate of the steps from `first` to `last`."""
         own_missed, own_requests = self.between(first, last)
         return requests * own_missed >= EVIDENCE * own_requests
 
@@ -160,11 +181,15 @@ class _Sums:
         return has_shown or (now_s >= good_from_s and self._has_outage_ended(episode))
 
     def _has_outage_ended(self, episode: _Episode) -> bool:
-        """Return whether nearly all requests failed, and then one succeeded. A quiet site may get no more evidence for hours."""
+        """Return whether nearly all requests of an episode failed, and then one succeeded.
+
+        That counts as a recovery, because a quiet site may get no more evidence for hours.
+        """
         first = episode.first
         last = episode.last
         missed, requests = self.between(first, last)
         most_missed = 2 * missed > requests
+        # The first and the last step may be partly outside the outage. Between them, at most one request has succeeded.
         is_outage = last > first and most_missed and self._good(first + 1, last - 1) <= 1
         return is_outage and self._good(last, len(self.steps) - 1) > 0
 
@@ -200,7 +225,10 @@ class _Sums:
             yield _Episode(first, last, is_significant, is_open=True)
 
     def burn(self, episode: _Episode, now_s: int, covered_s: float) -> Burn:
-        """Return how fast an open episode burns. The share of a long window is scaled by the part that the history covers."""
+        """Return how fast an open episode burns: "fast", "slow", or "" if it does not burn.
+
+        If the history covers only a part of a long window, the rest of the window counts as free of misses.
+        """
         lasted_s = self.steps[episode.last].start_s - self.steps[episode.first].start_s
         if lasted_s < PERSISTENCE_S:
             return ""

@@ -1,4 +1,4 @@
-"""The endpoint that returns whether services meet their objectives."""
+"""Declares the API endpoint that returns each service's *standing*: whether it meets its availability and latency objective."""
 
 from __future__ import annotations
 
@@ -18,4 +18,6 @@ class OfServices(Arguments, frozen=True):
     names: Annotated[tuple[str, ...], msgspec.Meta(max_length=WORKLOADS_MAX)] = ()
 
 
+# The arguments are the name, the permission that a caller needs, the types of request and reply, and the feature level (a
+# cluster-wide version) that added the endpoint.
 OBJECTIVES_STANDING: Final = Endpoint("objectives.standing", FleetRight.VIEW, OfServices, Standings, level=7)

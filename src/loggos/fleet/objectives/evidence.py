@@ -1,8 +1,11 @@
 """Combines the verdicts on a service's visitors and on its probes into its standing, and puts them into words, without I/O.
 
-There are two kinds of evidence: the requests of real *visitors*, which the proxies count, and each node's *probes*. burn.py gives
-a `Verdict` on each. The *standing* says whether the objective is "met", "missed" or "unknown", and why. A verdict with a
-`since_s` has an open episode of misses, which may still be chance.
+A service's objective (`Goal`) is an availability, and optionally a latency. A *miss* is a request that failed or was too slow,
+and the *budget* is the share of requests that may miss. There are two kinds of evidence: the requests of real *visitors*, which
+each node's reverse proxy counts in *steps* of time, and each node's *probes*, which are test requests.
+
+`judge` gives a `Verdict` on each. A verdict with a `since_s` has an open episode of misses, which may still be chance. The
+*standing* says whether the objective is "met", "missed" or "unknown", and why.
 """
 
 from __future__ import annotations
@@ -20,7 +23,9 @@ from loggos.fleet.objectives.standing import Burn, Counts, Standing, State
 from loggos.fleet.objectives.unanswered import judge_unanswered, with_all_unanswered, without_unanswered
 from loggos.fleet.specs.goal import DEFAULT_AVAILABILITY, Goal
 
-PROMPT_PER_S: Final = 0.1  # fewer requests reveal neither an outage within 5 minutes, nor 10 % of errors within an hour
+# A service with fewer requests per second needs a probe. Its visitors reveal neither an outage within 5 minutes, nor 10 % of
+# errors within an hour.
+PROMPT_PER_S: Final = 0.1
 MINUTE_S: Final = 60
 FIVE_MINUTES_S: Final = 300
 RELEASE_SLACK_S: Final = 10  # A release up to this long after the start of a step still counts as earlier than its misses.
@@ -36,16 +41,16 @@ class Probed(msgspec.Struct, frozen=True):
 class Evidence(NamedTuple):
     """What is known about one service."""
 
-    steps: Sequence[Step]  # of its visitors
-    covered_s: float
+    steps: Sequence[Step]  # the visitors' requests in the last HISTORY_S
+    covered_s: float  # for how much of that time the history has samples
     probes: dict[int, Probed] = {}  # by node
-    untimed: tuple[int, ...] = ()  # the nodes whose proxies count no slow requests
-    release_times: Sequence[tuple[int, str]] = ()
+    untimed: tuple[int, ...] = ()  # the nodes whose proxies measure no response times, and so count no slow requests
+    release_times: Sequence[tuple[int, str]] = ()  # the Unix time and the name of each deployment
     missing: tuple[int, ...] = ()  # the nodes that did not respond
-    earlier: Sequence[Step] = ()  # the hours before `steps`
-    lacks_probe: bool = False  # it could have one
+    earlier: Sequence[Step] = ()  # the hours before `steps`, which show how many requests usually get no response
+    lacks_probe: bool = False  # The service has an HTTP route, but no probe.
     is_in_maintenance: bool = False
-    has_queue: bool = False
+    has_queue: bool = False  # A proxy has reported the metrics of its request queue for the service.
 
 
 def standing_of(service: str, goal: Goal, evidence: Evidence, now_s: int) -> Standing:
@@ -55,7 +60,8 @@ def standing_of(service: str, goal: Goal, evidence: Evidence, now_s: int) -> Sta
     visitors, steps = _judge_visitors(goal, evidence, now_s)
     probes = [probed.verdict for probed in evidence.probes.values()]
     if visitors.since_s and any(probe.recovered_s + QUIET_S >= visitors.last_miss_s for probe in probes):
-        visitors = Verdict()  # the probes have failed together with the visitors, and have since recovered
+        # The probes failed together with the visitors and have since recovered, so the visitors' episode is outdated.
+        visitors = Verdict()
     verdicts = [visitors, *probes]
     missed = [verdict for verdict in verdicts if verdict.state == "missed"]
     last_5m = total(steps, now_s - FIVE_MINUTES_S)
@@ -79,6 +85,7 @@ def standing_of(service: str, goal: Goal, evidence: Evidence, now_s: int) -> Sta
     is_recovering = bool(missed) and all(verdict.is_recovering for verdict in missed)
 
     since_s = min((verdict.since_s for verdict in missed), default=0)
+    # the length of the step in which the misses began
     step_s = next((step.end_s - since_s for step in steps if step.start_s == since_s), 0)
     failing = tuple(node for node, probed in evidence.probes.items() if probed.verdict.state == "missed")
     has_no_miss = not any(step.counts.missed for step in steps) and (is_probe_met or not is_unanswered)
@@ -93,7 +100,7 @@ def standing_of(service: str, goal: Goal, evidence: Evidence, now_s: int) -> Sta
         since_s=since_s,
         since_step_s=step_s,
         release=_release_at(evidence.release_times, since_s, step_s) if missed else "",
-        failing_nodes=failing if is_probe_met else (),
+        failing_nodes=failing if is_probe_met else (),  # Single nodes are to blame only if the probe succeeds through another.
         recovered_s=max(verdict.recovered_s for verdict in verdicts),
         is_recovering=is_recovering,
         is_clean=evidence.covered_s >= HISTORY_S - HOUR_S and has_no_miss and not is_in_doubt,
@@ -118,9 +125,10 @@ def _in_maintenance(service: str, goal: Goal, evidence: Evidence, now_s: int) ->
 
 
 def _ceased_s(steps: Sequence[Step], last_hour: Counts, now_s: int) -> int:
-    """Return for how long no visitor has come, if that is too long for the last hour's rate, and otherwise 0.
+    """Return the seconds since the last visitor if that silence is suspicious, and otherwise 0.
 
-    The proxy or DNS may then have failed, so the earlier successes prove nothing.
+    It is suspicious if it exceeds QUIET_S, and the last hour's rate would have brought EVIDENCE requests. The proxy or DNS may
+    then have failed, so the earlier successes prove nothing.
     """
     silent_s = now_s - steps[-1].end_s if steps else 0
     were_many_expected = last_hour.requests * silent_s >= EVIDENCE * HOUR_S
@@ -149,7 +157,11 @@ def _summary(of_visitors: str, evidence: Evidence, *, is_recovering: bool, is_un
 
 
 def _judge_visitors(goal: Goal, evidence: Evidence, now_s: int) -> tuple[Verdict, Sequence[Step]]:
-    """Return the verdict, and the steps with the requests that it takes for misses."""
+    """Return the verdict on the visitors' requests, and the steps with the misses on which that verdict is based.
+
+    Without a latency in the objective, a request whose client left before the response is not a certain miss, since it may be a
+    long poll. Such requests count only if their share is unusually high.
+    """
     certain = evidence.steps if goal.latency_s else without_unanswered(evidence.steps)
     verdict = judge(certain, goal.availability, now_s, evidence.covered_s)
     if not any(step.counts.unanswered or step.left for step in evidence.steps):
@@ -162,12 +174,13 @@ def _judge_visitors(goal: Goal, evidence: Evidence, now_s: int) -> tuple[Verdict
 
 def _is_unanswered(verdict: Verdict, goal: Goal) -> bool:
     """Return whether the requests without a response, although they are not known to be misses, would exceed the budget."""
+    # These requests are only a doubt, so a strict objective gets at least the default budget.
     budget = 1 - min(goal.availability, DEFAULT_AVAILABILITY)
     return not verdict.since_s and verdict.counts.unanswered > budget * verdict.counts.requests
 
 
 def _release_at(times: Sequence[tuple[int, str]], since_s: int, step_s: int) -> str:
-    """Return the releases of the step in which a miss began, or else the last one before it."""
+    """Return a phrase that names the deployments in the step in which the misses began, or else the last one before, or ""."""
     before_until_s = since_s + RELEASE_SLACK_S
     if during := [name for time_s, name in sorted(times) if before_until_s < time_s < since_s + step_s]:
         return f"{' and '.join(during)}, applied at about that time"
@@ -185,6 +198,7 @@ def _misses(counts: Counts, goal: Goal) -> str:
     """Return the misses by their cause, such as "3 got status 500, 1 got no response"."""
     were = "was" if counts.refused == 1 else "were"
     parts = {f"{were} refused by the proxy because the replicas were busy": counts.refused}
+    # A refusal by the proxy has status 503, and must not be counted twice.
     for status, count in counts.statuses.items():
         parts[f"got status {status}"] = count - counts.refused if status == HTTPStatus.SERVICE_UNAVAILABLE else count
     parts["failed with another 5xx status" if counts.statuses else "got a 5xx status"] = counts.errors - sum(parts.values())
@@ -225,7 +239,7 @@ def _of_visitors(verdict: Verdict, last_minute: Counts, goal: Goal, now_s: int) 
 def _of_probes(probes: dict[int, Probed]) -> list[str]:
     """Return the summary's clauses about the probes. Nodes with the same result share a clause."""
     nodes: dict[str, list[int]] = {}  # by clause, in which {} stands for the nodes
-    reasons: dict[str, str] = {}  # those that differ only in the time that a response took are one
+    reasons: dict[str, str] = {}  # Reasons that differ only in the response time are all shown as the first of them.
     for node, probed in probes.items():
         if probed.verdict.state == "met":
             text = "the probe succeeds through {}"

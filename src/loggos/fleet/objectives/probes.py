@@ -1,6 +1,8 @@
-"""The component of an agent that requests each objective's `probe` through its node's proxy, as a visitor would.
+"""Sends *probes*: test requests for the path that a service's availability objective names, made as a visitor would make them.
 
-The results stay in memory. A proxy recognises a probe, and counts it neither as load nor for a rollout.
+This runs in each node's *agent* process, and goes through that node's own reverse proxy. The results stay in memory, and other
+agents fetch the verdicts on them. The header PROBE_FIELD marks a probe, so that the proxy counts it neither as load nor in
+judging a rollout. `machine` is the agent's copy of the cluster's replicated state, and a `Task` is one replica of a service.
 """
 
 from __future__ import annotations
@@ -29,10 +31,11 @@ if TYPE_CHECKING:
     from loggos.fleet.machine.state_machine import FleetStateMachine
     from loggos.fleet.state.table_rows import Task
 
-PROBES: Final = "objectives.probes"  # the request between agents
+PROBES: Final = "objectives.probes"  # the name of the request with which another agent fetches the verdicts
 INTERVAL_S: Final = 15
-TIMEOUT_S: Final = 10.0  # beyond the objective's latency
+TIMEOUT_S: Final = 10.0  # A probe waits for the objective's latency plus this time.
 _STATUS: Final = re.compile(rb"HTTP/1\.[01] ([1-9][0-9][0-9])")
+# the reason that `probe` returns during maintenance mode; such a result is not recorded
 _MAINTENANCE: Final = "the maintenance page"
 _REQUEST: Final = "GET {} HTTP/1.1\r\nHost: {}\r\nUser-Agent: loggos-probe\r\n{}: 1\r\nConnection: close\r\n\r\n"
 
@@ -46,7 +49,8 @@ def served_specs(machine: FleetStateMachine) -> list[WorkloadSpec]:
 async def _get(address: tuple[str, int], host: str, path: str, *, is_encrypted: bool) -> tuple[bytes, float]:
     """Return the head of the final response, and the time that it took once the connection was open."""
     context = None
-    if is_encrypted:  # the node reaches its own proxy, and certificates have problems of their own
+    # The certificate is not verified: the peer is the node's own proxy, and bad certificates are reported separately.
+    if is_encrypted:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -63,7 +67,10 @@ async def _get(address: tuple[str, int], host: str, path: str, *, is_encrypted: 
 
 
 def proxy_of(machine: FleetStateMachine, node: int, task: Task | None) -> tuple[tuple[str, int], ProxyTls | None]:
-    """Return the address of a node's proxy, which is `task` if it has one, and its ports for HTTPS."""
+    """Return the address of a node's proxy, and its HTTPS settings or None.
+
+    `task` is the proxy's replica on that node. If it is None, the address is the one that a replica would have.
+    """
     spec = machine.spec_of(task or machine.workloads[PROXY])
     offer = machine.nodes[node].offer
     port = task.port if task else spec.port or offer.proxy_port
@@ -74,7 +81,10 @@ def proxy_of(machine: FleetStateMachine, node: int, task: Task | None) -> tuple[
 
 
 async def response_head(address: tuple[str, int], tls: ProxyTls | None, host: str, path: str) -> tuple[bytes, float]:
-    """Return the head of a proxy's response after its redirect to HTTPS, and the time that it took."""
+    """Request a path from a proxy, following its redirect to HTTPS.
+
+    Return the head of the response, and the seconds that it took.
+    """
     proxy_host, proxy_port = address
     head, took_s = await _get(address, host, path, is_encrypted=tls is not None and proxy_port == tls.https_port)
     if tls is not None and re.search(rb"\r\nlocation: https://%b[:/]" % re.escape(host.encode()), head.lower()):
@@ -88,7 +98,10 @@ def is_maintenance_page(head: bytes) -> bool:
 
 
 async def probe(address: tuple[str, int], tls: ProxyTls | None, host: str, path: str, goal: Goal) -> tuple[Counts, str]:
-    """Request a path, and return how that counts, with the reason unless it was good. A 3xx or 4xx proves nothing."""
+    """Request a path. Return the outcome as the counts of one request, and the reason unless the response was good.
+
+    The counts are empty if the response proves nothing, as a 3xx, a 4xx or the maintenance page does.
+    """
     timeout_s = TIMEOUT_S + (goal.latency_s or 0)
     try:
         async with asyncio.timeout(timeout_s):
@@ -103,7 +116,7 @@ async def probe(address: tuple[str, int], tls: ProxyTls | None, host: str, path:
         return Counts(1, errors=1), "no valid response"
     if (match := _STATUS.match(head)) is None:
         return Counts(1, errors=1), "no valid response"
-    if is_maintenance_page(head):  # the proxy and the agent learn of a change at different times
+    if is_maintenance_page(head):  # The proxy may learn of maintenance mode before or after the agent does.
         return Counts(), _MAINTENANCE
     status = int(match[1])
     if status >= 500:
@@ -121,10 +134,13 @@ class ProbeLog:
     def __init__(self) -> None:
         self._steps: deque[Step] = deque(maxlen=HISTORY_S // INTERVAL_S)
         self._reason = ""
-        self._is_proof = True  # whether the last probe has shown anything, which one with a 3xx or 4xx has not
+        self._is_proof = True  # False if the last probe has proved nothing, like one with status 3xx or 4xx
 
     def add(self, time_s: int, counts: Counts, reason: str) -> None:
-        """Add the result of `probe`. One that proves nothing still shows that the failures before and after it are separate."""
+        """Add the result of `probe`.
+
+        One that proves nothing is stored as a success, since it separates the failures around it.
+        """
         while self._steps and self._steps[-1].start_s > time_s:  # the clock was set back
             self._steps.pop()
         self._is_proof = bool(counts.requests)
@@ -132,7 +148,7 @@ class ProbeLog:
         self._reason = reason or self._reason
 
     def probed(self, goal: Goal, now_s: int) -> Probed:
-        """Return the verdict."""
+        """Return the verdict, with the reason of the last bad probe. After a probe that proved nothing, it cannot be "met"."""
         verdict = judge(list(self._steps), goal.availability, now_s, len(self._steps) * INTERVAL_S)
         is_void = not self._is_proof and verdict.state != "missed"
         return Probed(Verdict(recovered_s=verdict.recovered_s) if is_void else verdict, self._reason)
@@ -159,10 +175,13 @@ class Prober:
         proxy = machine.workloads.get(PROXY)
         if not specs or proxy is None or node is None or node.is_draining or node.is_in_maintenance:
             return {}
-        may_be_excluded = bool(machine.spec_of(proxy).constraints or node.offer.taints)  # so it may be meant to have no proxy
+        # With placement constraints or taints, the node may be meant to have no proxy. Otherwise a missing proxy is a failure to
+        # report.
+        may_be_excluded = bool(machine.spec_of(proxy).constraints or node.offer.taints)
         if may_be_excluded and all(task.node != node.node for task in machine.open_tasks_of(PROXY)):
             return {}
-        return {spec.name: spec for spec in specs if machine.workloads[spec.name].stable}  # a first rollout has its own problems
+        # A service is probed only once a rollout has succeeded (`stable`). A failing first rollout is reported separately.
+        return {spec.name: spec for spec in specs if machine.workloads[spec.name].stable}
 
     async def _verdicts(self, names: list[str]) -> dict[str, Probed]:
         specs = [spec for name, spec in self._targets().items() if name in names]
@@ -186,6 +205,7 @@ class Prober:
         assert spec.objective is not None
         route = probed_route(spec.objective.probe, spec.routes)
         assert route is not None
+        # In a wildcard host, the header's name serves as an arbitrary label.
         counts, reason = await probe(address, tls, route.host.replace("*", PROBE_FIELD), spec.objective.probe, goal_of(spec))
         if reason != _MAINTENANCE:
             log.add(self._now_s(), counts, reason)

@@ -13,13 +13,13 @@ import msgspec
 from loggos.fleet.specs.goal import Goal
 
 State = Literal["met", "missed", "unknown"]
-Burn = Literal["", "slow", "fast"]
+Burn = Literal["", "slow", "fast"]  # how fast the error budget is spent; "" if that is too slow for an alert
 
 
 class Counts(msgspec.Struct, frozen=True):
     """Requests, and those of them that missed the objective. `statuses` has the errors by status, as far as that is known.
 
-    `refused` errors came from a proxy's queue, and `delayed` requests waited in one. A proxy without a queue counts neither.
+    The reverse proxy queues requests while all replicas are busy. It rejected the `refused` ones, and `delayed` ones waited.
     """
 
     requests: int = 0
@@ -37,7 +37,10 @@ class Counts(msgspec.Struct, frozen=True):
 
     @property
     def is_due_to_queue(self) -> bool:
-        """Whether the proxies' queues explain most of the misses."""
+        """Whether the proxies' queues explain most of the misses.
+
+        Requests that waited are assumed to be the ones that were late.
+        """
         admitted_after_waiting = max(self.delayed - self.refused, 0)
         late_from_waiting = min(self.slow + self.unanswered, admitted_after_waiting)
         return self.refused + late_from_waiting > self.missed / 2
@@ -55,17 +58,18 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     state: State
     summary: str  # the evidence, or why there is none, as a clause in lower case
     burn: Burn = ""
-    since_s: int = 0  # when the present miss began
-    since_step_s: int = 0  # by how much later it may have begun, since older history has longer steps
-    release: str = ""  # the latest when the miss began, such as "release 7 of shop, applied 2 min earlier"
-    failing_nodes: tuple[int, ...] = ()  # through whose proxies the probe fails, while it succeeds through another
-    recovered_s: int = 0  # when the last miss ended
+    since_s: int = 0  # when the objective began to be missed
+    since_step_s: int = 0  # The true start may be up to this much later, because older history is stored in longer steps.
+    release: str = ""  # the last deployment before `since_s`, such as "release 7 of shop, applied 2 min earlier"
+    failing_nodes: tuple[int, ...] = ()  # the nodes through whose proxies the probe fails, while it succeeds through another
+    recovered_s: int = 0  # when the last period of missing the objective ended
     is_recovering: bool = False  # the objective is missed, but the requests of the last minute or more have met it
     is_clean: bool = False  # the history has six hours, and no request missed the objective in them
     needs_probe: bool = False  # the service has no probe, and too few visitors for a prompt alert
-    has_queue: bool = False  # a proxy has counted its queue in the last six hours; otherwise `refused` and `delayed` are unknown
+    # A proxy has reported its queue in the last six hours. Otherwise `refused` and `delayed` are unknown.
+    has_queue: bool = False
     is_overloaded: bool = False  # the objective is missed mostly because requests waited for a replica, or were refused
-    last_5m: Counts = Counts()  # of visitors
+    last_5m: Counts = Counts()  # This and `last_hour` count visitors' requests, without probes.
     last_hour: Counts = Counts()
 
 

@@ -1,8 +1,8 @@
-"""Checks that a running service does what its owner expects, in ways that know no framework (docs/decisions/releases.md).
+"""Finds faults that a health check misses in a running service, whatever its framework (docs/decisions/releases.md).
 
-    api.py       the route `fleet.check`, which collects the evidence when it is asked, and stores nothing
-    replicas.py  what the agent of a replica sees: its front page, and the files that it has written
+    api.py       the API endpoint `fleet.check`, which collects the evidence on request, and stores nothing
+    replicas.py  requests a replica's front page, and finds the data that it has written outside its persistent volumes
     findings.py  turns that evidence into findings with their remedies
 
-No finding fails a release.
+A finding is only advice to the user. It never makes a deployment fail.
 """

@@ -2,6 +2,10 @@
 
 It has the agents of a service's replicas *inspect* them (replicas.py), and one of those agents also *visits* the front page. It
 then looks for databases that nothing has used, and for variables that look like a reference but are passed on literally.
+
+`apply` and `fleet why` are commands of the CLI. An *agent* is the process on each node that serves this API, and `machine` is its
+copy of the cluster's replicated state. A *task* is one replica. To inspect a replica is to search for data that it has written
+outside its persistent volumes. A *finding* is a fault with advice for the user.
 """
 
 from __future__ import annotations
@@ -28,9 +32,9 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host
     from loggos.fleet.state.table_rows import Task
 
-REPLICAS_MAX: Final = 3  # of one service that are inspected, since all run the same program
+REPLICAS_MAX: Final = 3  # Only this many replicas of a service are inspected, since all run the same program.
 SERVICES_AT_ONCE: Final = 16
-ASK_S: Final = INSPECT_S + 2  # for another agent's reply, which takes a little longer than its inspection
+ASK_S: Final = INSPECT_S + 2  # the timeout for another agent's reply, with 2 s beyond its inspection for the transfer
 
 
 class OutcomeApi:
@@ -40,10 +44,13 @@ class OutcomeApi:
         self._host = host
         self._agent = host.agent
         self._turns = asyncio.Semaphore(SERVICES_AT_ONCE)
-        self._asking_database = asyncio.Lock()  # so that callers hold at most one of the superuser's reserved connections
+        # A check connects to a database as its superuser. This lock keeps checks from using up the connections reserved for that
+        # user.
+        self._asking_database = asyncio.Lock()
         self.routes: Routes = route_table(serve(FLEET_CHECK, self._check))
 
     async def _check(self, call: Call, arguments: Check) -> dict[str, list[Finding]]:
+        """Return the findings by workload (service or batch job), for those of the named workloads that have any."""
         specs = self._checkable_specs(call, arguments.names)
         services = [spec for spec in specs if spec.kind is Kind.SERVICE and self._ready_tasks(spec.name)]
         of_replicas = await asyncio.gather(*(self._inspect_replicas(call, spec) for spec in services))
@@ -61,6 +68,7 @@ class OutcomeApi:
         return [spec for spec in specs if allows(call.principal, FleetRight.VIEW, spec.name) and managed_of(spec) is UNMANAGED]
 
     def _ready_tasks(self, name: str) -> list[Task]:
+        """Return the replicas that take requests, on nodes whose agents are alive, so that their state is known."""
         machine = self._agent.machine
         return [task for task in machine.open_tasks_of(name) if task.is_published and machine.is_visible(task)]
 
@@ -81,15 +89,19 @@ class OutcomeApi:
     async def _add_unused_databases(
         self, call: Call, services: Sequence[WorkloadSpec], findings: dict[str, list[Finding]]
     ) -> None:
-        """Add a finding for each database without a sign of use, to the first service that uses it."""
+        """Add a finding for each database without a sign of use.
+
+        It goes to the first service that declares the database in `uses`.
+        """
         machine = self._agent.machine
-        first_clients = {used: spec for spec in reversed(services) for used in spec.uses}  # an earlier one replaces a later one
+        # The order is reversed, so that the first service wins.
+        first_clients = {used: spec for spec in reversed(services) for used in spec.uses}
         for name, spec in first_clients.items():
             primary = next((task for task in self._ready_tasks(name) if task.is_primary), None)
             if primary is None or not allows(call.principal, FleetRight.VIEW, name):
-                continue  # The lack of a primary has its own finding.
+                continue  # A missing primary is reported elsewhere.
             if self._has_failing_client(name, spec.application):
-                continue  # That is the likelier cause, and has its own finding.
+                continue  # The failing client is the likelier cause, and is reported elsewhere.
             database = machine.spec_of(primary)
             try:
                 if is_database(database) and not await self._is_used(primary, database):
@@ -106,5 +118,6 @@ class OutcomeApi:
         return any(task.is_active and (task.restarts or not task.is_published) for task in tasks)
 
     async def _is_used(self, primary: Task, database: WorkloadSpec) -> bool:
+        """Return whether a database has data or clients, as the module for its kind (PostgreSQL or Redis) determines."""
         async with self._asking_database:
             return await use_part(managed_of(database)).is_used(self._host, primary)

@@ -1,4 +1,9 @@
-"""Says what the evidence about a running service means, and what to do. Nothing here does I/O."""
+"""Turns the inspection of a running service into *findings*, each of which describes a fault and gives advice. It does no I/O.
+
+The findings are shown after a deployment. An `Inspection` says whether one replica's front page fails, and which data the replica
+has written outside its *volumes*, the only directories that outlive it. A *task* is one replica, and a *release* is a deployment.
+In the texts, "it" is the service.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +19,15 @@ if TYPE_CHECKING:
     from loggos.fleet.outcomes.replicas import Inspection
     from loggos.fleet.specs.workloads import WorkloadSpec
 
-PATHS_NAMED: Final = 3
+PATHS_NAMED: Final = 3  # the most paths that one finding lists
 _ON_A_VOLUME: Final = 'Add volumes = ["data"] to the service, and have it write below $LOGGOS_VOLUME_DATA'
 
 
 def replica_findings(spec: WorkloadSpec, inspections: Mapping[int, Inspection], *, names_files: bool) -> Iterator[Finding]:
-    """Yield the findings about a service's replicas, whose inspections are by task. `names_files` reveals their paths."""
+    """Yield the findings about a service's replicas. `inspections` is by task id.
+
+    `names_files` says whether the caller may see the paths of the files.
+    """
     for task, inspection in inspections.items():
         if inspection.page_problem:
             yield _of_front_page(spec, task, inspection)
@@ -44,7 +52,10 @@ def unchecked(reason: str) -> Finding:
 
 
 def unused_database(spec: WorkloadSpec, database: WorkloadSpec) -> Finding:
-    """Return the finding about a service whose database shows no sign of any client."""
+    """Return the finding about a service whose database shows no sign of any client.
+
+    The advice names the variable with its URL.
+    """
     variables = managed_of(database).client_variables(variable_prefix(spec, database.name), is_only=False)
     url = next(variable for variable in variables if variable.endswith("_URL"))
     what = f"It uses {database.name}, which is empty, and to which nothing is connected."
@@ -56,6 +67,7 @@ def unused_database(spec: WorkloadSpec, database: WorkloadSpec) -> Finding:
 
 
 def _of_front_page(spec: WorkloadSpec, task: int, inspection: Inspection) -> Finding:
+    """Return the finding about a front page that failed. A timeout is only a remark, since the service may still be loading."""
     problem = inspection.page_problem
     if is_timeout(problem):
         advice = "It may be busy, or still loading. If that lasts, its output may show what it waits for."
@@ -68,6 +80,10 @@ def _of_front_page(spec: WorkloadSpec, task: int, inspection: Inspection) -> Fin
 
 
 def _database_advice(spec: WorkloadSpec) -> str:
+    """Return the advice for a service that keeps an SQLite file.
+
+    If it `uses` another service, it may be meant to store data there.
+    """
     if spec.uses:
         return f"If it should use {_joined(spec.uses)}, set the variable that tells it so. {_volume_advice(spec)} otherwise."
     return f"{_volume_advice(spec)}, or use PostgreSQL."
@@ -84,6 +100,7 @@ def _joined(names: Sequence[str]) -> str:
 
 
 def _listed(by_task: Mapping[int, Sequence[str]]) -> str:
+    """Return the first PATHS_NAMED of all tasks' paths as a phrase."""
     paths = sorted({path for written in by_task.values() for path in written})
     further = " and further files" if len(paths) > PATHS_NAMED else ""
     return ", ".join(paths[:PATHS_NAMED]) + further

@@ -1,4 +1,8 @@
-"""What an agent sees of a ready replica on its node. Any agent asks for that with the request INSPECT."""
+"""Inspects a ready replica of a service for two faults: a front page that fails, and data that would be lost with the replica.
+
+This runs in the *agent* process of the replica's node, which other agents call with the request INSPECT. A replica is also called
+a *task*. Only its *volumes* outlive it. The search for files outside them is done by the *runner*, the process that starts tasks.
+"""
 
 from __future__ import annotations
 
@@ -24,12 +28,15 @@ if TYPE_CHECKING:
     from loggos.fleet.state.table_rows import Task
 
 INSPECT: Final = "replica.inspect"
-INSPECT_S: Final = 10.0  # more than a front page may take
-PATH_CHARS_MAX: Final = 200  # of a path's end, in a message
+INSPECT_S: Final = 10.0  # the time limit of an inspection, which exceeds the timeout of the front page
+PATH_CHARS_MAX: Final = 200  # A longer path is cut to this many characters at its end.
 
 
 class Inspect(msgspec.Struct, frozen=True):
-    """The request INSPECT, which names a replica. With `visits`, its front page is requested too, as for one of each service."""
+    """The request INSPECT, which names a replica.
+
+    With `visits`, the front page is requested too; one replica per service gets that.
+    """
 
     task: int
     visits: bool
@@ -38,10 +45,10 @@ class Inspect(msgspec.Struct, frozen=True):
 class Inspection(msgspec.Struct, frozen=True):
     """How a replica's front page fails, and the data that it has written outside its volumes (runner/written_files.py)."""
 
-    page_problem: str = ""
-    page_host: str = ""  # that was sent
-    databases: tuple[str, ...] = ()
-    files: tuple[str, ...] = ()
+    page_problem: str = ""  # how the request for the front page failed, or ""
+    page_host: str = ""  # the Host header of that request
+    databases: tuple[str, ...] = ()  # the paths of SQLite databases
+    files: tuple[str, ...] = ()  # the paths of other data
     unknown: str = ""  # why its files could not be searched
 
 
@@ -60,7 +67,8 @@ class ReplicaInspector:
         if task is None or task.node != self._agent.config.id or not task.is_published:
             raise AgentUnreachableError(f"task {request.task} is not ready there")
         deadline_s = asyncio.get_running_loop().time() + INSPECT_S
-        seen = await self._visit(task) if request.visits else Inspection()  # first, since a first visit may create a database
+        # The visit comes before the search, since a first visit may create a database.
+        seen = await self._visit(task) if request.visits else Inspection()
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline_s):
                 try:
@@ -71,7 +79,10 @@ class ReplicaInspector:
         return structs.replace(seen, unknown=f"the search took more than {INSPECT_S:g} s")
 
     async def _visit(self, task: Task) -> Inspection:
-        """Request the front page as a browser would at the URL that `apply` prints, which may have the proxy's port."""
+        """Request the replica's front page with the Host header that a browser would send through the cluster's reverse proxy.
+
+        That header may include the proxy's port. The result is empty if the service has no front page.
+        """
         machine = self._agent.machine
         check = checks_of(machine, task).front_page
         if check is None:

@@ -1,4 +1,8 @@
-"""Reads the table [proxy.dns], with which the cluster keeps the address records of its names."""
+"""Parses and validates the table [proxy.dns] of a fleet file, the TOML file in which a user declares an application.
+
+With this table, the cluster keeps the DNS address records of some host names pointed at the nodes whose reverse proxy serves
+visitors. It updates them through a DNS provider's API, or by dynamic updates (RFC 2136) to a name server.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +18,12 @@ from loggos.node.config import is_host
 from loggos.protocols.routes import is_single_host
 
 DNS_KEYS: Final = ("provider", "zone", "names", "credentials", "server", "ttl")
-NAMES_MAX: Final = 4  # so that the changes of a rolling restart stay within the providers' rate limits
+# Each name's records change when a node restarts. This keeps a rolling restart within the providers' rate limits.
+NAMES_MAX: Final = 4
 DEFAULT_TTL_S: Final = 60  # the lowest that Cloudflare and Hetzner accept
-TTL_S_MAX: Final = 600  # a planned stop waits for the TTL, and systemd gives a shutdown 30 minutes
+TTL_S_MAX: Final = 600  # A node that shuts down waits for the TTL to pass, and systemd gives a shutdown only 30 minutes.
 DNS_PORT: Final = 53
+# The required keys, each with an example for the error that says that it is missing.
 _EXAMPLES: Final = {
     "provider": '"cloudflare"',
     "zone": '"example.org"',
@@ -59,6 +65,7 @@ def _read_names(section: Section, zone: str) -> tuple[str, ...]:
 
 
 def _parse_provider(value: object) -> str:
+    """Return a provider's name in lower case and without spaces. Only its form is checked here, not that the provider exists."""
     name = parse_text(value).strip().lower().replace(" ", "")
     if not re.fullmatch(r"[a-z0-9]{1,40}", name):
         raise InputError(f'{shown(value)} is not a provider: write "{RFC_2136}", "cloudflare", "route53" or "hetzner"')
@@ -87,6 +94,7 @@ def _parse_ttl(value: object) -> int:
 
 
 def _parse_server(value: object) -> str:
+    """Return a name server as "HOST:PORT". The port is optional in the input."""
     text = parse_text(value).strip()
     if is_host(text):
         return join_address(text, DNS_PORT)

@@ -1,4 +1,7 @@
-"""What becomes of the proxy on Kubernetes, where the ingress controller does its work."""
+"""Lists what a user must set up by hand for Loggos's reverse proxy when an application is exported to Kubernetes manifests.
+
+The proxy itself is not exported, because the ingress controller does its work there.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE
 
 
 def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
-    """Yield what the ingress controller must be given instead."""
+    """Yield the key of each setting of the proxy that is not exported, with advice. A general note has the key ""."""
     yield "", "the cluster's ingress controller takes its place, with its own port and policy"
     if proxy_options(spec) or spec.body_bytes_max or spec.silence_ms:
         yield "", "its trusted networks, limits, timeouts and logging are not exported: set them in the ingress controller"
@@ -21,5 +24,5 @@ def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
         yield "acme", f"install cert-manager, and have it keep a certificate for all hosts in the secret {TLS_SECRET}"
     elif spec.tls and spec.tls.certificates:
         yield "certificates", f"every Ingress uses the secret {TLS_SECRET}: create it, or name a TLS secret for each host"
-    elif CERTIFICATE_VARIABLE in dict(spec.environment):
+    elif CERTIFICATE_VARIABLE in dict(spec.environment):  # The proxy has a single certificate, given as a file.
         yield "certificate", f"run `kubectl create secret tls {TLS_SECRET} --cert=FILE --key=FILE`"

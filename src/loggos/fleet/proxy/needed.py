@@ -1,4 +1,7 @@
-"""Adds the proxy to a deployment whose services have routes. That needs no right, since the caller cannot configure it."""
+"""Adds Loggos's reverse proxy to a deployment whose services have routes, if the cluster does not run the proxy yet.
+
+The deploying user needs no permission for the proxy, since it gets only its default or its previous settings.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +20,16 @@ if TYPE_CHECKING:
 
 
 def missing_proxy(tables: FleetTables, specs: Sequence[WorkloadSpec]) -> list[WorkloadSpec]:
-    """Return the proxy if these services need one and none runs."""
+    """Return a list with the proxy's specification if it must be deployed together with `specs`, and otherwise an empty list.
+
+    It must be if `specs` need a proxy and include none, and the cluster's proxy is absent, is stopped, or has failed to roll out.
+    """
     if not any(spec.proxied for spec in specs) or proxy_among(specs):
         return []
     proxy = tables.workloads.get(PROXY)
     if proxy is None or proxy.is_removed:
         return [default_proxy()]
-    if not proxy.is_stopped and proxy.failed != proxy.revision:
+    if not proxy.is_stopped and proxy.failed != proxy.revision:  # `failed` is the revision whose rollout has failed.
         return []
     # The proxy is stopped or has failed. Its secrets are named without versions, since its certificate may have been renewed.
     spec = tables.spec_of(proxy)

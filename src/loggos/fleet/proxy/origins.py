@@ -1,4 +1,4 @@
-"""How a browser reaches the fleet's proxy: the origin of a route's host, and the nodes' IP addresses."""
+"""Computes how a browser reaches Loggos's reverse proxy: the scheme, host and port of a URL, and the nodes' IP addresses."""
 
 from __future__ import annotations
 
@@ -20,7 +20,11 @@ class Origin(NamedTuple):
 
 
 def origin_at(proxy: WorkloadSpec, task_port: int, host: str) -> Origin:
-    """Return the origin of a host at the proxy's task that has this port."""
+    """Return the origin at which a replica of the proxy serves `host`. `task_port` is that replica's main port.
+
+    With `tls` settings, the proxy has a separate port for HTTPS. Otherwise the main port is used, which speaks HTTPS if the proxy
+    was given a single certificate in CERTIFICATE_VARIABLE.
+    """
     if proxy.tls is not None:
         scheme = "https"
         port = proxy.tls.https_port
@@ -32,7 +36,10 @@ def origin_at(proxy: WorkloadSpec, task_port: int, host: str) -> Origin:
 
 
 def visitor_addresses(spec: WorkloadSpec, offer: NodeOffer) -> tuple[str, ...]:
-    """Return those of a node's public addresses at which the proxy with this specification listens."""
+    """Return those of a node's public addresses at which the proxy with this specification listens.
+
+    `offer` is what the node reports about itself. Without `all_interfaces`, the proxy listens only at the node's own `host`.
+    """
     if proxy_options(spec).get("all_interfaces") == "true":
         return offer.public_addresses
     return tuple(address for address in offer.public_addresses if address == offer.host)

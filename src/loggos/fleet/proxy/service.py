@@ -1,4 +1,8 @@
-"""The proxy as a managed service."""
+"""The traits of Loggos's reverse proxy as a service that Loggos itself operates, and the variables that configure the proxy.
+
+A user configures the proxy in the table [proxy] of a fleet file. Several of its keys are stored in the proxy's specification as
+environment variables, and PROXY_VARIABLES maps those keys to the variables' names.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +21,8 @@ class _Proxy(Managed):
     package = "loggos.fleet.proxy"
     own_command = PROXY_COMMAND
     serves_routes = True
-    has_node_port = True
-    memory_variable = "LOGGOS_PROXY_MEMORY"
+    has_node_port = True  # It listens on a fixed port, so a node can run only one replica.
+    memory_variable = "LOGGOS_PROXY_MEMORY"  # passes its memory reservation to it, in MiB
 
     def describes(self, spec: WorkloadSpec) -> bool:
         return spec.name == PROXY
@@ -28,7 +32,7 @@ PROXY_SERVICE: Final = _Proxy()
 
 
 def proxy_options(spec: WorkloadSpec) -> dict[str, str]:
-    """Return the values of the proxy's PROXY_VARIABLES, by key."""
+    """Return the options that are set in the proxy's specification, by their key in [proxy]. Any other workload has none."""
     variables = dict(spec.environment if spec.name == PROXY else ())
     return {key: variables[name] for key, name in PROXY_VARIABLES.items() if name in variables}
 
@@ -44,12 +48,16 @@ def changed_options(before: WorkloadSpec, after: WorkloadSpec) -> tuple[str, ...
 
 
 def node_defaults(spec: WorkloadSpec, all_interfaces: bool) -> dict[str, str]:
-    """Return the variables that the proxy gets from its node's `proxy_all_interfaces` and its `disk`. Others get none."""
+    """Return the default environment variables with which a node starts the proxy, or {} for any other workload.
+
+    They follow from the node's setting `proxy_all_interfaces`, and from the proxy's limit on disk space.
+    """
     if spec.name != PROXY:
         return {}
     variables = {PROXY_VARIABLES["all_interfaces"]: "true"} if all_interfaces else {}
     if disk_mib := spec.resources.disk_mib:
-        # The proxy is killed at this limit. What uploads leave is halved between responses and the copies of assets.
+        # The proxy is killed if it exceeds `disk_mib`. Buffered uploads get half of that by default. Half of the remainder is for
+        # buffered responses, and the other half for the proxy's copies of static assets.
         upload_mib = int(proxy_options(spec).get("upload_disk", disk_mib // 2))
         variables["LOGGOS_PROXY_RESPONSE_DISK"] = str(max((disk_mib - upload_mib) // 2, 1))
     return variables

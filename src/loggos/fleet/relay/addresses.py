@@ -3,6 +3,10 @@
 The *relay* runs in the node's runner. It listens on a loopback port for each port of a used service, and passes connections on to
 that service's replicas, its *targets*. A service's main port has the name "". On a secured cluster, a database also has an
 *encrypting port*, at which the relay adds TLS for a client that uses none.
+
+This code runs in the node's *agent* process, which follows the cluster's replicated state. The *runner* is the process that
+starts the node's *tasks*, which are the replicas of services and jobs. A `Launch` has the runner's instructions to start one
+task. An *authority* is the certificate of a database's CA.
 """
 
 from __future__ import annotations
@@ -36,21 +40,27 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 RETRY_S: Final = 2.0  # after a call has failed
-REPEAT_S: Final = 60.0  # for a runner that has restarted; it has no task until a launch sends the services anyway
+# The services are sent again this often, in case the runner has restarted. That is not urgent, because a restarted runner has no
+# task until a launch, which sends the services anyway.
+REPEAT_S: Final = 60.0
 _ENCRYPTING_NAMES: Final = frozenset(encrypting_port(each.table) for each in DATABASES)
 
-Ports = dict[str, dict[str, int]]  # by service and the port's name
+Ports = dict[str, dict[str, int]]  # the relay's loopback ports, by service and the port's name
 AuthorityOf = Callable[[str], str]  # returns the CA of a database on a secured cluster
 
 
 def targets_of(tables: FleetTables, service: str, authority: str = "") -> Iterator[Target]:
-    """Yield the replicas that may have connections."""
+    """Yield a service's replicas to which the relay may connect, or may still have connections.
+
+    A replica is left out if it has no port yet, or if its node was removed or replaced.
+    """
     for task in tables.open_tasks_of(service):
         node = tables.nodes.get(task.node)
         if not task.port or task.is_orphaned or not node:
             continue
         spec = tables.spec_of(task)
         check = checks_of(tables, task).primary
+        # The path, host and scheme of the HTTP check by which the relay finds the primary, if the service has one.
         primary_check = (spec.primary, check.host, check.scheme) if check else ("", "", "")
         managed = managed_of(spec)
         ports = {"": task.port, **dict(task.ports)}
@@ -63,7 +73,10 @@ def targets_of(tables: FleetTables, service: str, authority: str = "") -> Iterat
 def relayed_services(
     tables: FleetTables, specs: list[WorkloadSpec], former: Ports, section: FleetConfig, authority_of: AuthorityOf | None = None
 ) -> dict[str, Message]:
-    """Return the services that a node's runner must serve for tasks with these specifications."""
+    """Return, by service, the ports and targets that the relay must serve for tasks with these specifications.
+
+    `former` has the relay's previous ports, `section` is the node's configuration, and `authority_of` is None without security.
+    """
     services: dict[str, Message] = {}
     for name in {used for spec in specs for used in _reached(spec)}:
         row = tables.workloads.get(name)
@@ -73,10 +86,13 @@ def relayed_services(
         if authority_of is not None and encrypting:
             named = (*named, encrypting)
             authority = authority_of(name)
-        # A launch that was prepared before a restart of the runner has the former ports.
+        # Port 0 lets the runner choose. Former ports are kept, because a launch prepared before a restart of the runner names
+        # them.
         ports = dict.fromkeys(("", *named), 0) | former.get(name, {})
         services[name] = {"ports": ports, "targets": msgspec.to_builtins(list(targets_of(tables, name, authority)))}
-        if row and managed_of(tables.spec_of(row)).steady_pattern:  # its own probe is not worth the checks
+        # Clients of such a database may bypass the relay, at the cost of frequent checks of the primary. That pays off only if a
+        # task here uses the database, and not if the database merely tests its own address.
+        if row and managed_of(tables.spec_of(row)).steady_pattern:
             services[name]["direct"] = section.direct_connections and any(name in spec.uses for spec in specs)
     return services
 
@@ -96,6 +112,10 @@ def _reached(spec: WorkloadSpec) -> tuple[str, ...]:
 
 
 def _rank(tables: FleetTables, task: Task) -> Rank:
+    """Return a replica's place in the order in which replicas get connections.
+
+    SILENT means ready, as of its agent's last report.
+    """
     if task.is_published:
         return Rank.READY if tables.is_visible(task) else Rank.SILENT
     return Rank.DRAINING if task.is_ready and task.state is TaskState.DRAINING else Rank.UNFIT
@@ -114,30 +134,34 @@ class Addresses:
         agent.env.spawner.spawn(self._follow(), "addresses")
 
     async def provide(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
-        """Add the addresses of what a task uses, unless it sets those variables itself. This is a launch step."""
+        """Return a launch with the addresses of the services that the task uses added as variables.
+
+        The task's own variables win.
+        """
         if not _reached(spec):
             return launch
         encrypted = await self._encrypted_for(spec)
         await self._send()
         variables: dict[str, str] = {}
         for used in _reached(spec):
-            if used not in self._ports:
+            if used not in self._ports:  # The task has left this node's list meanwhile.
                 raise LaunchError("it has ended before it started")
             if used in spec.uses:
                 variables |= address_variables(variable_prefix(spec, used), LOOPBACK, self._ports_for(used, encrypted))
             else:
+                # A database gets the port at which its own clients reach it.
                 variables["LOGGOS_STABLE_PORT"] = str(self._ports[used][""])
         return replace(launch, environment={**variables, **launch.environment})
 
     def passthrough_of(self, address: str) -> str:
-        """Return the address that passes bytes unchanged to the same database as an encrypting one, or else `address`."""
+        """If `address` is a database's encrypting port, return the address of its plain port. Otherwise return `address`."""
         for ports in self._ports.values():
             if any(address == f"{LOOPBACK}:{ports[name]}" for name in ports.keys() & _ENCRYPTING_NAMES):
                 return f"{LOOPBACK}:{ports['']}"
         return address
 
     async def _encrypted_for(self, spec: WorkloadSpec) -> dict[str, str]:
-        """Return the databases that a task reaches through their encrypting ports, with the names of those."""
+        """Return the name of the encrypting port of each database for which the relay must add TLS on behalf of this workload."""
         if self._authority_of is None or not has_relay_tls(spec):
             return {}
         without_tls = (used for used in spec.uses if not sets_up_tls(spec, used))
@@ -151,7 +175,10 @@ class Addresses:
         return ports
 
     def _ports_for(self, used: str, encrypted: dict[str, str]) -> dict[str, int]:
-        """Return the ports that a task's variables name."""
+        """Return the ports of the service `used` that a task is given, by name.
+
+        If the relay adds TLS, that port is the main one.
+        """
         served = self._ports[used]
         ports = {name: port for name, port in served.items() if name not in _ENCRYPTING_NAMES}
         if encrypted.get(used) in served:
@@ -163,7 +190,7 @@ class Addresses:
         agent = self._agent
         changed = asyncio.Event()
         agent.on_change.append(changed.set)
-        while not await agent.catch_up():  # a mirror that is behind would close addresses that are in use
+        while not await agent.catch_up():  # Outdated state would make the relay close addresses that are in use.
             pass
         repeat_at_s = 0.0
         while True:
@@ -173,7 +200,8 @@ class Addresses:
                 try:
                     await self._send()
                     repeat_at_s = agent.env.loop.time() + REPEAT_S
-                except RunnerUnavailableError:  # which the monitor and the launches report
+                # Health checks and launches report an unavailable runner, so it is not logged here.
+                except RunnerUnavailableError:
                     repeat_at_s = 0.0
                     await asyncio.sleep(RETRY_S)
             with suppress(TimeoutError):
@@ -181,6 +209,7 @@ class Addresses:
                     await changed.wait()
 
     async def _send(self) -> None:
+        """Send the present services to the runner, and store the ports on which the relay listens for them."""
         async with self._in_order:
             services = self._services()
             self._sent = None  # if the call fails, the runner may have either state

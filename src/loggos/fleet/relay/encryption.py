@@ -1,6 +1,7 @@
-"""The TLS session that the relay holds with a database for a client that uses none (docs/decisions/security.md).
+"""The TLS session that the relay holds with a database on behalf of a client that uses no TLS (docs/decisions/security.md).
 
-The session works on memory, so that connection.py reads and writes the sockets as it does for any other connection.
+The *relay* is a TCP forwarder on each node, through which local programs reach a database's current primary. The session works on
+memory buffers, so that after the handshake the relay reads and writes the sockets as it does for any other connection.
 """
 
 from __future__ import annotations
@@ -16,12 +17,16 @@ from typing import Final
 from loggos.fleet.relay.managed_parts import NegotiationPart
 from loggos.fleet.specs.bounds import WORKLOADS_MAX
 
-HANDSHAKE_S: Final = 2.0  # after which the relay tries again, since the server has nothing from the client yet
+# After this timeout the relay tries again, which is safe because the server has none of the client's bytes yet.
+HANDSHAKE_S: Final = 2.0
 RECORD_BYTES: Final = 16 << 10  # the most plaintext in one record (RFC 8446, section 5.1)
 
 
 class TlsSession:
-    """The client's end of one TLS connection, which accepts only a certificate from the CA `authority`."""
+    """The client's end of one TLS connection, which accepts only a certificate from the CA whose PEM text is `authority`.
+
+    `filter_replies` removes from the server's decrypted replies whatever a client without TLS would reject.
+    """
 
     def __init__(self, authority: str, filter_replies: Callable[[bytes], bytes]) -> None:
         self._incoming = ssl.MemoryBIO()
@@ -47,7 +52,10 @@ class TlsSession:
         return self._outgoing.read()
 
     def decrypt(self, received: bytes) -> bytes:
-        """Return the client's bytes from the records that are complete, which may be none. Raises OSError."""
+        """Take bytes from the server, and return the plaintext for the client, which is empty until a record is whole.
+
+        Raises OSError.
+        """
         self._incoming.write(received)
         plaintext = b""
         try:
@@ -62,11 +70,12 @@ class TlsSession:
 
     def closing_alert(self) -> bytes:
         """Return the record that ends the client's direction. The server's replies can still be decrypted."""
-        with suppress(ssl.SSLError):  # it would wait for the server's alert
+        with suppress(ssl.SSLError):  # `unwrap` writes the alert, and then raises because the server's alert has not arrived.
             self._tls.unwrap()
         return self._outgoing.read()
 
     def _advance_handshake(self) -> bool:
+        """Continue the handshake with the bytes received so far, and return whether it is complete."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -75,7 +84,10 @@ class TlsSession:
 
 
 async def start_session(server: socket.socket, authority: str, negotiation: NegotiationPart) -> TlsSession:
-    """Return a session with a server that has proved to be an instance of the database. Raises OSError."""
+    """Return a session with a server that has proved to be an instance of the database. Raises OSError.
+
+    `negotiation` knows how the database's protocol, PostgreSQL's or Redis's, asks a server for TLS.
+    """
     if not authority:
         raise ConnectionError("the node's agent has not sent the database's CA")
     session = TlsSession(authority, negotiation.reply_filter())

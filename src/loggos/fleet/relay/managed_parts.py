@@ -1,6 +1,9 @@
 """The interface through which the relay starts TLS with a database, for a client that uses none.
 
 A *part* is a module with a fixed name in the database's package, and is imported on first use.
+
+The *relay* is a TCP forwarder on each node, through which local programs reach a database. It has an *encrypting port* for each
+database, at which it adds TLS. How TLS begins depends on the protocol, so PostgreSQL and Redis each have a part `negotiation`.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class NegotiationPart(Protocol):
-    """The module `negotiation` of a database. It knows how a connection begins, in which the client must send first."""
+    """The functions of a database's module `negotiation`. They assume a protocol in which the client sends first."""
 
     async def read_greeting(self, client: socket.socket) -> bytes:
         """Return a client's first bytes, which the server must get too. Raises OSError if the client has left."""

@@ -4,6 +4,9 @@
 
 This program is the far end. It writes one line, the `Login` of the service whose variables begin with PREFIX, and then frames.
 A connection may have WINDOW frames of data unacknowledged, so one whose reader is slow holds up no other, and fills no memory.
+
+A *session* is a temporary process on a node of the cluster, whose input and output the API carries to a user's machine. The near
+end runs on that machine and uses `Tunnel` too, so that local programs can reach a database inside the cluster.
 """
 
 from __future__ import annotations
@@ -22,11 +25,11 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-DATA_BYTES_MAX: Final = 32 << 10
+DATA_BYTES_MAX: Final = 32 << 10  # in one frame
 WINDOW: Final = 8
 ACKNOWLEDGED: Final = WINDOW // 2  # One acknowledgement covers this many frames, since each costs a call of the fleet's API.
-LINGER_S: Final = 1.0  # to deliver what came before a reset, such as a server's last error
-_HEAD: Final = struct.Struct("!IBH")  # the connection's number, the kind, and the length of the data
+LINGER_S: Final = 1.0  # After a reset, earlier data, such as a server's last error, gets this long to be delivered.
+_HEAD: Final = struct.Struct("!IBH")  # precedes each frame: the connection's number, the kind, and the length of the data
 
 Connect = Callable[[], Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
 
@@ -52,6 +55,8 @@ class Login(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class _Connection:
+    """One carried connection. `received` has the other end's data, and `window` counts the frames that may still be sent."""
+
     task: asyncio.Task[None]
     received: asyncio.Queue[bytes] = field(default_factory=asyncio.Queue)
     window: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, WINDOW))
@@ -67,7 +72,10 @@ class Tunnel:
         self._last_number = 0
 
     def open(self, connect: Connect) -> asyncio.Task[None]:
-        """Have the far end open a connection, and join it to that of `connect`. The result ends with them."""
+        """Have the far end connect to its service, and join that connection to the local one that `connect` returns.
+
+        Returns the task that copies the data, which ends when the connection does.
+        """
         self._last_number += 1
         self._send(self._last_number, _Kind.OPEN)
         return self._start(self._last_number, connect)
@@ -84,6 +92,7 @@ class Tunnel:
                 for _ in range(ACKNOWLEDGED):
                     connection.window.release()
             elif connection is not None:
+                # A RESET has no data, so it also ends the delivery after the earlier frames.
                 connection.received.put_nowait(data)
                 if kind == _Kind.RESET:
                     asyncio.get_running_loop().call_later(LINGER_S, connection.task.cancel)
@@ -115,6 +124,7 @@ class Tunnel:
             del self._connections[number]
 
     async def _send_data(self, number: int, reader: asyncio.StreamReader) -> None:
+        """Send the local socket's bytes to the other end as far as the window allows, and then an empty frame for their end."""
         window = self._connections[number].window
         while True:
             await window.acquire()
@@ -125,6 +135,7 @@ class Tunnel:
         self._send(number, _Kind.DATA)
 
     async def _deliver(self, number: int, writer: asyncio.StreamWriter) -> None:
+        """Write the other end's data to the local socket. Frames are acknowledged only once they are written."""
         delivered = 0
         while data := await self._connections[number].received.get():
             writer.write(data)
@@ -136,6 +147,7 @@ class Tunnel:
 
 
 def _login(prefix: str) -> Login:
+    """Return the login from this process's environment variables. PREFIX_ADDRESS replaces the host and port in the URL."""
     url, address, ca_file = (os.environ.get(f"{prefix}_{part}", "") for part in ("URL", "ADDRESS", "CA_FILE"))
     in_url = urlsplit(url).netloc.rpartition("@")[2]  # PostgreSQL's URL may name a port that admits only clients with TLS
     if in_url:
@@ -145,6 +157,7 @@ def _login(prefix: str) -> Login:
 
 
 async def _serve(login: Login) -> None:
+    """Run the far end on standard input and output, until the input ends."""
     host, _, port = login.address.rpartition(":")
     loop = asyncio.get_running_loop()
     frames = asyncio.StreamReader()

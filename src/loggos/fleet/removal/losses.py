@@ -1,6 +1,8 @@
-"""Finds the changes by which a deployment makes the cluster give up data. The right deploy does not suffice for them.
+"""Finds the changes by which a deployment would make the cluster give up data.
 
-Leaving a service, a volume or a database out of a file is none of them, because its data stays until a user deletes that.
+A user who has only the permission to deploy may not make such a change. It needs the wider permission `submit`. Leaving a
+service, a volume (a persistent directory) or a database out of a deployment is not such a change, because its data stays until a
+user deletes it. A *workload* is a service or batch job, and a *revision* is one version of its specification.
 """
 
 from __future__ import annotations
@@ -19,13 +21,18 @@ if TYPE_CHECKING:
 
 
 def losses(tables: FleetTables, wanted: WorkloadSpec, *, is_applied: bool = True) -> Iterator[str]:
-    """Yield what running a specification would give up, in words that can follow "may not". Only `apply` changes the logs."""
+    """Yield each way in which running `wanted` would give up data. The words complete the error "user NAME may not ...".
+
+    `is_applied` is False if a stored revision is run again, as in a rollback. That does not change the retention of logs.
+    """
     name = wanted.name
     if is_applied and _keeps_fewer_logs(tables, wanted):
         yield f"keep fewer logs of {wanted.application}"
     workload = tables.workloads.get(name)
     is_absent = workload is None or workload.is_removed
-    if is_absent and tables.secret_version(SEED_PREFIX + name):  # its settings are gone, so none can be compared with them
+    # The seed of a database's passwords outlives the database, and so shows that one had this name. Its settings are gone, so
+    # nothing can show that the wanted ones are as safe.
+    if is_absent and tables.secret_version(SEED_PREFIX + name):
         yield f"take over what the removed database {name} has left"
     for volume in wanted.volumes:
         if not volume.is_backed_up and _may_have_copy(tables, name, volume.name):
@@ -37,11 +44,13 @@ def losses(tables: FleetTables, wanted: WorkloadSpec, *, is_applied: bool = True
         yield f"make {name} temporary, and so remove it"
     if is_database(present) and wanted.count < present.count:
         yield f"lower the replicas of {name}"
+    # PostgreSQL and Redis each know which of their own settings put data at risk.
     if loss := managed_of(present).loss(present, wanted):
         yield loss
 
 
 def _keeps_fewer_logs(tables: FleetTables, wanted: WorkloadSpec) -> bool:
+    """Return whether applying `wanted` lowers the age or the size of the logs that its application keeps."""
     if not sets_retention(wanted) or wanted.application not in tables.applications:
         return False
     present = retention_of(tables, wanted.application)
@@ -54,7 +63,8 @@ def _keeps_fewer_logs(tables: FleetTables, wanted: WorkloadSpec) -> bool:
 def _may_have_copy(tables: FleetTables, name: str, volume: str) -> bool:
     """Return whether a backup may hold a copy of a volume of the workload `name`.
 
-    A volume keeps its copy while its service leaves it out. Only the revisions that had it can then show that it has none.
+    If the workload declares the volume, its present setting decides. A volume that it has left out keeps its copy, so the earlier
+    revisions decide. If none of those declares the volume either, a copy is assumed.
     """
     workload = tables.workloads.get(name)
     if workload is not None and tables.spec_of(workload).has_volume(volume):

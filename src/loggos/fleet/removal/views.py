@@ -1,4 +1,4 @@
-"""What a removal deletes and what it leaves, as the route `app.inventory` returns it."""
+"""What destroying an application would delete and leave, as the API endpoint `app.inventory` returns it to the CLI."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from loggos.base.sizes import format_size
 class Item(msgspec.Struct, frozen=True):
     """One thing that a cluster stores. `size_bytes` is None if it has no size worth naming, or that is unknown."""
 
-    kind: str
+    kind: str  # what it is, such as a volume or a secret
     name: str
     size_bytes: int | None = None
     note: str = ""
-    node: int = 0  # that has it, if only one does
+    node: int = 0  # the node that stores it, or 0 if it belongs to no single node
 
     def __str__(self) -> str:
         size = "" if self.size_bytes is None else f" ({format_size(self.size_bytes)})"
@@ -28,8 +28,8 @@ class Inventory(msgspec.Struct, frozen=True):
     goes: tuple[Item, ...] = ()
     stays: tuple[Item, ...] = ()
     is_busy: bool = False
-    failure: str = ""  # of a step that is being repeated
-    down_nodes: tuple[int, ...] = ()
+    failure: str = ""  # the error of a step of the removal that has failed and is being retried
+    down_nodes: tuple[int, ...] = ()  # the nodes that cannot delete their part until they are back
 
     def sections(self) -> list[tuple[str, tuple[Item, ...]]]:
         """Return the lists that are not empty, each with its heading."""

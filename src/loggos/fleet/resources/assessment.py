@@ -2,6 +2,10 @@
 
 A resource is *scarce* in a step if work waits for it, or if none of it is left. Its *wait* is the metric that shows this. A
 *buffer* is a resource in which work is meant to wait, such as a queue of jobs. It is scarce only while it grows, or has stalled.
+
+A *resource* is something that work can run out of, such as a node's CPU or a database's connections. Its `Kind` names its metrics
+and thresholds, and `must_grow` marks a buffer. Its *owner* is the node or service that has it. A *step* is one interval of
+samples.
 """
 
 from __future__ import annotations
@@ -13,9 +17,10 @@ from typing import Final
 from loggos.fleet.resources.kinds import KINDS, Kind
 from loggos.fleet.resources.records import Resource
 
-CALM_STEPS: Final = 2  # This many steps in a row without scarcity end one. A single such step may be chance.
+CALM_STEPS: Final = 2  # A scarcity ends after this many steps in a row without it. A single such step may be chance.
 GROWTH_S: Final = 30  # A buffer's length is compared over this time, so that one batch of a worker is not taken for a trend.
-FEW_STALLED_S: Final = 600  # After this time even a short buffer has stalled. Until then it may be waiting behind one long job.
+# A short buffer counts as stalled only after this time, since its few jobs may be waiting behind one long job.
+FEW_STALLED_S: Final = 600
 
 # By scope, name and metric: the values of each step, the latest first. None stands for a step without a value.
 Window = Mapping[tuple[str, str, str], Sequence[float | None]]
@@ -40,6 +45,7 @@ class _Evidence:
 
     def resource(self, kind_name: str) -> Resource:
         """Return the state in the latest step."""
+        # An owner with several, like a Redis with its queues, has the names OWNER/PART.
         owner, _, part = self._name.partition("/")
         steps = self._scarce_steps()
         stalled_s = self._stalled_s()
@@ -74,11 +80,16 @@ class _Evidence:
         return self._value(self._kind.wait, step) or 0.0
 
     def _used(self, step: int) -> float | None:
+        """Return the sum of the kind's metrics of use in a step, or None if none has a value."""
         known = [value for metric in self._kind.use if (value := self._value(metric, step)) is not None]
         return sum(known) if known else None
 
     def _scarce_steps(self) -> int:
-        """Return how many steps ago the present scarcity began, or 0 if there is none."""
+        """Return how many steps ago the present scarcity began, or 0 if there is none.
+
+        The search goes back in time until it meets CALM_STEPS calm steps in a row. A buffer must also be longer than at that
+        beginning.
+        """
         kind = self._kind
         known_steps = max(len(self._series(kind.wait)), len(self._series(kind.limit)))
         length = 0
@@ -93,11 +104,16 @@ class _Evidence:
         return 0 if has_not_grown else length
 
     def _has_caught_up(self, step: int) -> bool:
-        """Return whether a buffer was seen to be nearly empty, which one sample proves."""
+        """Return whether a buffer was nearly empty in a step. One such sample ends a scarcity, without CALM_STEPS."""
         length = self._value(self._kind.wait, step)
         return self._kind.must_grow and length is not None and length < self._kind.wait_min
 
     def _is_scarce(self, step: int) -> bool:
+        """Return whether the resource was scarce in one step.
+
+        It was if its use reached `share_max` of the limit, or if the use reached `share_min` and the wait reached `wait_min`. A
+        buffer must also be no shorter than GROWTH_S earlier.
+        """
         kind = self._kind
         limit = self._value(kind.limit, step)
         share = (self._used(step) or 0) / limit if limit else 0.0

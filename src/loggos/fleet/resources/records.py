@@ -1,4 +1,9 @@
-"""The state of resources at one moment. The fields are keys of the JSON of "resources.current"."""
+"""The state of the cluster's resources at one moment, as the API endpoint "resources.current" returns it in JSON.
+
+A *resource* is something that work can run out of, such as a node's CPU or a database's connections. It is *scarce* while work
+waits for it. A *workload* is a service or batch job. The methods of `Resources` find the bottleneck of a workload, and whether
+more replicas would help it.
+"""
 
 from __future__ import annotations
 
@@ -26,12 +31,12 @@ class Resource(msgspec.Struct, frozen=True, kw_only=True):
 
     kind: str  # a key of KINDS
     owner: str
-    part: str = ""  # if the owner has several, such as the queues of a Redis
+    part: str = ""  # names the resource if the owner has several of this kind, such as the queues of a Redis
     used: float | None = None
     limit: float | None = None
-    wait: float = 0.0  # in the unit of the kind's metric: how many wait, or for which share of the time
+    wait: float = 0.0  # how many jobs, requests or sessions wait, or for which share of the time, depending on the kind
     scarce_s: int = 0  # for at least how long it has been scarce; 0 if it is not
-    user: User | None = None
+    user: User | None = None  # the largest user, if this is a node's resource and the caller may see that
     is_stalled: bool = False  # it is scarce because nothing leaves its queue
     consumer: str = ""  # the service that takes the jobs of its queue, if that is known
 
@@ -59,7 +64,7 @@ class Needs(msgspec.Struct, frozen=True):
 
 
 class Resources(msgspec.Struct, frozen=True):
-    """All resources, with causes before their consequences. `missing` says for each node that is not included why."""
+    """All resources, with causes before their consequences. `missing` has the reason for each node that is not included."""
 
     resources: tuple[Resource, ...] = ()
     missing: dict[int, str] = {}
@@ -78,7 +83,7 @@ class Resources(msgspec.Struct, frozen=True):
     def waited_for(self, workloads: Iterable[str]) -> list[Resource]:
         """Return the scarce resources of these workloads, of all that they use, and of the nodes on which any of those run.
 
-        The first is the most likely cause of the others. Kinds that only a later release knows are left out.
+        The first is the most likely cause of the others. Kinds that only a later version of Loggos knows are left out.
         """
         needs = self.needed_by(workloads)
         nodes = set(map(str, needs.nodes))
@@ -86,15 +91,22 @@ class Resources(msgspec.Struct, frozen=True):
         return [resource for resource in scarce if resource.owner in (nodes if resource.is_of_node else needs.uses)]
 
     def obstacle(self, service: str, *, must_last: bool = True) -> Resource | None:
-        """Return the first resource that the service waits for, and that more of its replicas would not relieve."""
+        """Return the first resource that the service waits for, and that more of its replicas would not relieve, or None.
+
+        With `must_last`, a brief scarcity is ignored.
+        """
         scarce = (resource for resource in self.waited_for([service]) if resource.is_lasting or not must_last)
         return next((resource for resource in scarce if not self._is_relieved_by_replicas(resource, service)), None)
 
     def _is_relieved_by_replicas(self, resource: Resource, service: str) -> bool:
+        """Return whether a scarce resource is no reason against adding replicas to `service`."""
         kind = KINDS[resource.kind]
         if not resource.is_of_node:
-            return kind.needs_replicas and (resource.owner == service or kind.must_grow)  # no request waits for a queue of jobs
+            # Replicas relieve only the service's own resources. A queue of jobs (`must_grow`) delays no request, so it never
+            # stands in the way.
+            return kind.needs_replicas and (resource.owner == service or kind.must_grow)
+        # More replicas cannot avoid a busy node on which something runs that the service uses, such as its database.
         is_shared = resource in self.waited_for(self.needs[service].uses)
         nodes = {other.owner for other in self.resources if other.is_of_node}
         full_nodes = {other.owner for other in self.resources if other.is_of_node and other.is_scarce}
-        return not is_shared and nodes != full_nodes  # a further replica can run on another node
+        return not is_shared and nodes != full_nodes  # Another replica can run on a node that is not full.

@@ -1,4 +1,9 @@
-"""Puts a scarce resource into words, for the problems, the commands and the console."""
+"""Puts a scarce resource into words, for problem reports, the CLI and the web console.
+
+A *resource* is something that work can run out of, such as a node's CPU or a database's connections. It is *scarce* while work
+waits for it, and its `wait` measures that. Its `owner` is the node or service that has it, and its `user` is what uses most of
+it. A queue of jobs also has a name, `part`, and a `consumer`, which is the service that takes the jobs.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +16,7 @@ from loggos.fleet.resources.records import Resource, User
 
 
 class _Texts(NamedTuple):
-    """The texts of a kind, as format strings. `measured` gets the wait, and the others the owner, its part and its consumer."""
+    """The format strings of one kind of resource: the headline, the clause about the measured wait, and the advice."""
 
     what: str
     measured: str
@@ -87,10 +92,11 @@ def headline(resource: Resource) -> str:
 
 
 def evidence(resource: Resource) -> str:
-    """Return the wait, the use and the largest user, as clauses. The user comes last, since not everybody may see it."""
+    """Return the duration, the wait, the use and the largest user, as clauses. The user comes last, since not all may see it."""
     kind = KINDS[resource.kind]
     clauses = [f"it has lasted for at least {duration(1000 * resource.scarce_s)}"]
     if resource.wait:
+        # A node's wait is a share of the time, which is capped at 100 %.
         wait = min(resource.wait, 1) if resource.is_of_node else resource.wait
         clauses.append(_TEXTS[resource.kind].measured.format(wait=wait))
     if resource.used is not None and resource.limit:
@@ -103,7 +109,7 @@ def evidence(resource: Resource) -> str:
 
 
 def remedy(resource: Resource) -> str:
-    """Return what ends the scarcity."""
+    """Return advice that ends the scarcity. If the largest user is known, the advice is about that user where possible."""
     user = resource.user
     if user is not None and user.kind == "program":
         return f"stop the program `{user.name}` on the machine of node {resource.owner}, or move it to another machine"
@@ -112,7 +118,7 @@ def remedy(resource: Resource) -> str:
     if user is not None and user.kind == "workload":
         return f"make {user.name} need less, {_LARGER}. If it can wait, stop it with `loggos fleet stop {user.name}`"
     text = _texts_of(resource).remedy
-    if KINDS[resource.kind].must_grow and not resource.consumer:
+    if KINDS[resource.kind].must_grow and not resource.consumer:  # It is a queue of jobs whose workers are unknown.
         text = _FIND_CONSUMER + text
     return text.format(owner=resource.owner, part=resource.part, consumer=resource.consumer or "WORKER")
 
@@ -132,6 +138,6 @@ def _amount(value: float, unit: str) -> str:
         return format_size(value)
     if unit == "cores":
         return _ONE_CORE if round(value, 1) == 1 else f"{round(value, 1):g} cores"
-    if not unit:
+    if not unit:  # Disk I/O has no limit and so no unit. Its users are measured in bytes per second.
         return f"{format_size(value)}/s"
     return f"{value:,.0f}"

@@ -1,6 +1,9 @@
-"""A workload's bucket: the rules for its name, URL and public prefixes, and its listing for the proxies.
+"""The rules for a workload's S3 bucket: its name, its URL and its public key prefixes, and how it is announced to the proxies.
 
-The reasons are in docs/decisions/s3.md.
+A *workload* is a service or batch job, and can declare one bucket, which Loggos's own S3 servers store. If the bucket has a URL,
+the cluster's reverse proxies forward requests for it to those servers. A *preview* is a temporary copy of an application for one
+branch. A *release* is one deployment of an application, and its *release command*, such as a migration, runs before it rolls out.
+The reasons for the rules are in docs/decisions/s3.md.
 """
 
 from __future__ import annotations
@@ -23,10 +26,11 @@ if TYPE_CHECKING:
     from loggos.node.registrations.state_machine import MembersStateMachine
 
 CREATOR: Final = "trusted.loggos.application"  # the attribute of a bucket that names the application for which it was created
-PUBLIC_PREFIXES_MAX: Final = 32  # of one workload; each unsigned request is compared with them
+PUBLIC_PREFIXES_MAX: Final = 32  # for one workload; this is small because each unsigned request is compared with every prefix
 PUBLIC_PREFIX_BYTES_MAX: Final = 255
-_PROTOCOL: Final = "webhdfs"  # under which a node publishes the port that also serves S3
-_RESERVED: Final = ("fleet", "tables", "user", "webhdfs")
+_PROTOCOL: Final = "webhdfs"  # S3 shares its port with WebHDFS, so a node registers that port under this name.
+_RESERVED: Final = ("fleet", "tables", "user", "webhdfs")  # A bucket is a top-level folder, and Loggos uses these names.
+# A scheme, a host name in lower case, and an optional port.
 _URL: Final = re.compile(r"https?://[a-z0-9-]{1,63}(?:\.[a-z0-9-]{1,63})*(?::(?P<port>[1-9][0-9]{0,4}))?")
 _PORT_MAX: Final = 65_535
 _BAD_PREFIX: Final = re.compile(r"\*|(^|/)\.{0,2}/")  # a wildcard, or a segment that is empty, "." or ".."
@@ -48,7 +52,12 @@ def preview_bucket_prefix(application: str) -> str:
 
 
 def preview_bucket(application: str, bucket: str) -> str:
-    """Return a name that only this preview has, because its buckets are deleted with it."""
+    """Return the name of a preview's own version of `bucket`.
+
+    No other application may share it, as it is deleted with the preview.
+
+    If the name would be too long, a digest replaces `bucket`.
+    """
     prefix = preview_bucket_prefix(application)
     if len(prefix + bucket) <= NAME_CHARS_MAX:
         return prefix + bucket
@@ -56,7 +65,7 @@ def preview_bucket(application: str, bucket: str) -> str:
 
 
 def is_preview_bucket(application: str, bucket: str) -> bool:
-    """Return whether a bucket has the name that a preview's own gets. No grant on files can name those in advance."""
+    """Return whether `application` is named like a preview, and `bucket` like one of that preview's own buckets."""
     return "-preview-" in application and bucket.startswith(preview_bucket_prefix(application))
 
 
@@ -83,9 +92,10 @@ def public_patterns(spec: WorkloadSpec) -> list[str]:
 
 
 def publishers(tables: FleetTables) -> list[WorkloadSpec]:
-    """Return the specifications whose `bucket_public` is in force: the current ones, and those of pending releases.
+    """Return the specifications whose public prefixes are in force: the current ones, and those of releases about to roll out.
 
-    A release command counts only while it is pending, because it keeps its revision when its release fails or is reverted.
+    A release command counts only while its release is pending, because its specification stays current even after the release has
+    failed or was reverted.
     """
     current = (tables.spec_of(row) for row in tables.workloads if not row.is_removed)
     specs = [spec for spec in current if not is_release_command(spec)]
@@ -97,7 +107,10 @@ def publishers(tables: FleetTables) -> list[WorkloadSpec]:
 
 
 def public_changes(tables: FleetTables, specs: Sequence[WorkloadSpec], removed: Sequence[str]) -> Iterator[str]:
-    """Yield a sentence for what applying `specs` makes public, and one for what it stops publishing."""
+    """Yield a warning if a deployment makes objects public, and one if it stops publishing some.
+
+    The deployment applies `specs`, and removes the workloads named in `removed`.
+    """
     present = publishers(tables)
     replaced = {*removed, *(spec.name for spec in specs)}
     kept = [spec for spec in present if spec.name not in replaced]
@@ -105,13 +118,14 @@ def public_changes(tables: FleetTables, specs: Sequence[WorkloadSpec], removed: 
     after = {pattern for spec in (*kept, *specs) for pattern in public_patterns(spec)}
     if added := sorted(after - before):
         yield f"this makes {', '.join(added)} public: anyone can read these objects without a signature"
+    # A prefix that is removed stays public if a shorter one covers it.
     still_public = tuple(pattern.removesuffix("*") for pattern in after)
     if dropped := sorted(pattern for pattern in before if not pattern.startswith(still_public)):
         yield f"this removes {', '.join(dropped)} from bucket_public: `loggos grants --public` lists what stays public"
 
 
 def s3_servers(members: MembersStateMachine) -> dict[int, Replica]:
-    """Return the S3 listeners by node. One that is stopping or lost is silent, and so a last resort."""
+    """Return the S3 servers by node. One on a node that is stopping or lost is marked silent, so proxies try it last."""
     return {
         registration.node: Replica(address.at, is_silent=registration.state is not RegistrationState.LIVE)
         for registration in members.registrations
@@ -121,7 +135,10 @@ def s3_servers(members: MembersStateMachine) -> dict[int, Replica]:
 
 
 def bucket_listings(tables: FleetTables, members: MembersStateMachine) -> Iterator[ServiceListing]:
-    """Yield a service for each bucket that has a URL. No workload's name contains a colon."""
+    """Yield the entry by which the proxies route to each bucket that has a URL, as if the bucket were a service.
+
+    The name "s3:BUCKET" cannot clash with a real service, because no workload's name contains a colon.
+    """
     hosts: dict[str, set[str]] = {}
     for spec in bucket_claims(tables):
         hosts.setdefault(spec.bucket, set()).add(spec.bucket_host)

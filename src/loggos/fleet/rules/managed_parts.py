@@ -1,6 +1,7 @@
-"""The interface through which a managed service, such as a database, judges its health from the replicated state.
+"""The interface through which each kind of database, PostgreSQL or Redis, derives its status from the cluster's replicated state.
 
-A *part* is a module with a fixed name in the service's package, and is imported on first use. `StatusPart` describes `status`.
+A *managed* service is one that Loggos itself operates. Its package has *parts*, which are modules with fixed names that are
+imported on first use. `StatusPart` describes the part named `status`.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Znodes(Protocol):
-    """A control process's copy of the coordination tree."""
+    """A node's local copy of the cluster's ZooKeeper tree, in which the replicas of a database publish their state."""
 
     @property
     def nodes(self) -> Mapping[bytes, Any]:
@@ -24,23 +25,23 @@ class Znodes(Protocol):
 
 
 class Trouble(NamedTuple):
-    """A problem of one of the kinds in docs/reference/problems.md. An outage of its nodes may explain one that `is_outage`."""
+    """A problem to report to the operator. `kind` is one of the names in docs/reference/problems.md."""
 
     kind: str
     what: str
     cause: str
     remedy: str
-    is_outage: bool = False
+    is_outage: bool = False  # The problem may be a mere consequence of the database's nodes being down.
 
 
 class StatusPart(Protocol):
-    """The module `status`."""
+    """The functions that a database's module `status` must have."""
 
     def view(self, fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0) -> DatabaseView:
-        """Return what the replicated state says about it at the time `wall_ms`. This must not block."""
+        """Return the status of the database `workload` at the Unix time `wall_ms`. This must not block."""
 
     def troubles(self, view: DatabaseView) -> Iterator[Trouble]:
-        """Yield its problems, apart from those that any service can have."""
+        """Yield the problems that this status shows, apart from those that any service can have."""
 
 
 def status_part(managed: Managed) -> StatusPart:

@@ -1,4 +1,7 @@
-"""Decides which nodes visitors should be sent to. DNS records and a floating address both follow this."""
+"""Decides which nodes visitors should be sent to, by the state of the reverse proxy on each node.
+
+Both the cluster's DNS records and a floating IP address follow the result. A *task* is one replica of the proxy.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ from loggos.fleet.state.tables import FleetTables
 
 
 def serving_nodes(tables: FleetTables) -> set[int]:
-    """Return the nodes whose proxy is ready according to a live agent, and is not about to stop."""
+    """Return the nodes whose proxy is ready and is not about to stop. Readiness counts only while the node is still reporting."""
     ready = {task.node for task in tables.open_tasks_of(PROXY) if task.is_published and tables.is_visible(task)}
     return ready - leaving_nodes(tables)
 
@@ -15,5 +18,6 @@ def serving_nodes(tables: FleetTables) -> set[int]:
 def leaving_nodes(tables: FleetTables) -> set[int]:
     """Return the nodes whose proxy stops by plan: for a shutdown, maintenance, a drain or an update."""
     closing = {node.node for node in tables.nodes if node.is_vacating or node.is_draining}
+    # A proxy that is being stopped because it hangs has failed, which is not a planned stop.
     stopping = {task.node for task in tables.open_tasks_of(PROXY) if not task.is_active and not task.is_hung}
     return closing | stopping

@@ -1,4 +1,9 @@
-"""Measures what a runner's directory holds on one file system. An agent may be another user, who cannot read these folders."""
+"""Measures how much disk space a node's builds, volumes, tasks and logs take on one file system.
+
+This runs in the *runner*, the process that starts the node's tasks and owns those folders. The node's *agent* process asks for
+the result, because it may run as another user and be unable to read them. The runner has a single event loop, so it measures in
+steps.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +17,13 @@ from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.log_store import LogStore
 from loggos.fleet.runner.trees import walk
 
-BUILDS: Final = "builds"  # code, environments, images, results of builds, and the caches of their downloads
+BUILDS: Final = "builds"  # the result's key for code, environments, images, results of builds, and the caches of their downloads
 STEP_MS: Final = 20  # the longest that one call measures, since that keeps the runner from its other work
 ABANDONED_MS: Final = 10_000  # After this time without a call, a measurement begins again.
 
 
 class FolderSizes:
-    """One measurement at a time, which advances only while it is asked for."""
+    """Runs one measurement at a time. It advances only during calls of `advance`, which the caller repeats."""
 
     def __init__(self, logs: LogStore) -> None:
         self._logs = logs
@@ -27,7 +32,12 @@ class FolderSizes:
         self._asked_ms = 0
 
     def advance(self, device: int) -> dict[str, int] | None:
-        """Return the bytes on `device` of BUILDS, volumes/KEY, tasks/ID and output/APPLICATION, or None if more is to be read."""
+        """Measure for up to STEP_MS.
+
+        Return None if more is to be read, and otherwise the bytes on the file system `device` by name.
+
+        The names are BUILDS, "volumes/KEY" for each volume, "tasks/ID" for each task, and "output/APPLICATION" for logs.
+        """
         began_ms = now_ms()
         if self._steps is None or began_ms - self._asked_ms > ABANDONED_MS:
             self._sizes = Counter()
@@ -40,16 +50,19 @@ class FolderSizes:
         return dict(self._sizes)
 
     def _measuring_steps(self, device: int) -> Iterator[None]:
-        linked: set[int] = set()  # an environment's files are hard links into a cache
+        """Add up the sizes, and yield after each file so that the caller can pause."""
+        # Inodes with several links count once. A Python environment's files are hard links into a cache.
+        linked: set[int] = set()
         for name, folder in self._folders():
             for _, _, status in walk(folder):
                 if status.st_dev == device and status.st_ino not in linked:
-                    self._sizes[name] += status.st_blocks * 512
+                    self._sizes[name] += status.st_blocks * 512  # stat(2) counts blocks of 512 bytes.
                     if status.st_nlink > 1:
                         linked.add(status.st_ino)
                 yield
 
     def _folders(self) -> Iterator[tuple[str, Path]]:
+        """Yield each folder to measure, with the name under which it is counted."""
         layout = self._logs.layout
         for folder in layout.cache, layout.accounts, layout.downloads:
             yield BUILDS, folder.resolve()

@@ -2,6 +2,9 @@
 
 The agent may run as another user, so it reads no file of a log itself. A *shim* is the process that runs one task and captures
 its output.
+
+The *runner* is the process that starts a node's tasks, which are the replicas of services and jobs, and stores their output. The
+*agent* is the node's process that serves the API. An *application* is a group of services and jobs.
 """
 
 from __future__ import annotations
@@ -19,9 +22,10 @@ from loggos.fleet.runner.log_pages import PageReader
 from loggos.fleet.runner.log_store import LogStore
 from loggos.fleet.runner.protocol import Message, encode
 
-READERS_MAX: Final = 16  # at a time; an agent asks for fewer, but does not wait for those that hang on a disk
-READER_S_MAX: Final = 30
-READER_NICENESS: Final = 5  # as that of tasks
+# The most concurrent reader processes. An agent asks for fewer, but stops waiting for those that hang on a disk.
+READERS_MAX: Final = 16
+READER_S_MAX: Final = 30  # After this time, SIGALRM ends a reader.
+READER_NICENESS: Final = 5  # the same as that of services
 
 
 class LogCalls:
@@ -29,12 +33,12 @@ class LogCalls:
 
     def __init__(self, store: LogStore, send: Callable[[int, Message], None]) -> None:
         self.store = store
-        self.readers: set[int] = set()  # their pids, until they have been waited for
+        self.readers: set[int] = set()  # the pids of the reader processes, until the runner has reaped them
         self._send = send
-        self._erasing: set[int] = set()  # the tasks whose shims have yet to confirm
+        self._erasing: set[int] = set()  # the tasks whose shims have yet to confirm that they have erased their output
 
     def on_report(self, task: int, message: Message) -> None:
-        """Handle what a shim reports about its output."""
+        """Handle a shim's report that its task has written, or else that a log file was completed, which erasing also causes."""
         if "wrote" in message:
             self.store.on_write(task)
         else:
@@ -43,7 +47,11 @@ class LogCalls:
             self._erasing.discard(task)
 
     def written(self, after: int) -> tuple[int, list[str]] | None:
-        """Return the present version and the applications that have written since an earlier one, unless none has."""
+        """Return the present version, and the applications that have written since the version `after`, or None if none has.
+
+        The version rises with each write.
+        """
+        # A version that this runner has not issued says nothing, so all applications are reported.
         after = after if self.store.first_version <= after <= self.store.version else 0
         names = [name for name, version in self.store.written.items() if version > after]
         return (self.store.version, names) if names else None
@@ -56,7 +64,7 @@ class LogCalls:
             self.readers.add(pid)
             return
         try:
-            gc.freeze()
+            gc.freeze()  # The child's garbage collector must leave the runner's objects alone.
             signal.set_wakeup_fd(-1)
             close_descriptors(keep=[connection.fileno()])
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGALRM})
@@ -71,7 +79,10 @@ class LogCalls:
             os._exit(0)
 
     def erase(self, application: str, known: Collection[int], is_repeated: bool) -> bool:
-        """Remove the output of an application, and of its `known` tasks. The caller repeats this until it returns True."""
+        """Remove an application's output, and that of the tasks with the ids in `known`. Return whether all of it is gone.
+
+        The caller repeats the call, with `is_repeated`, until it returns True.
+        """
         tasks = {*self.store.tasks_of(application), *map(int, known)}
         if not is_repeated:  # The output of a running task is erased by its shim.
             for task in tasks & self.store.live:

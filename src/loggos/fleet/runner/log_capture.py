@@ -1,6 +1,9 @@
 """Stores a task's output, drops the lines of a flood, and reports every loss in a third stream, NOTICES.
 
 This runs in the *shim*, the process that starts one task and reads its standard output and standard error.
+
+A *task* is one replica of a service or job. A *flood* is output that exceeds the rate limit. Each stream is stored in a series of
+files, its *segments*. The *runner*, which is the shim's parent process, deletes old segments.
 """
 
 from __future__ import annotations
@@ -14,9 +17,10 @@ from loggos.fleet.runner.interface import LogSource
 from loggos.fleet.runner.log_text import NOTICES, STREAM_NAMES
 from loggos.fleet.runner.logs import FLOODED, STREAMS, LogWriter, read_log, remove_segment, segments
 
-RATE_BYTES: Final = 2 << 20  # a second, of each stream, so that a flood on stdout costs no traceback on stderr
+# The limit per second. Each stream has its own, so that a flood on stdout does not drop a traceback on stderr.
+RATE_BYTES: Final = 2 << 20
 BURST_BYTES: Final = 32 << 20  # how far a stream may be ahead of that rate
-LINE_COST_BYTES: Final = 100  # added for each line, so that short lines are bounded too
+LINE_COST_BYTES: Final = 100  # Each line counts as this much longer, which limits the rate of short lines too.
 _TOO_FAST: Final = (
     f"the task wrote more than {RATE_BYTES >> 20} MiB or {RATE_BYTES // LINE_COST_BYTES // 1000 * 1000:,} lines a second"
 )
@@ -25,12 +29,15 @@ _LOSS_US_MIN: Final = 100_000  # the shortest duration that a notice names, so t
 
 
 class FloodGate:
-    """A token bucket that drops whole lines. Once it is empty, it stays shut for a second, so that what passes is coherent."""
+    """A token bucket that drops whole lines.
+
+    Once it is empty, it stays shut until it has earned a second's worth, so that consecutive lines pass and not scattered ones.
+    """
 
     def __init__(self, now_ms: int) -> None:
         self._allowed_bytes = BURST_BYTES
         self._checked_ms = now_ms
-        self._is_line_stored = False  # the start of an unfinished line has passed
+        self._is_line_stored = False  # The start of an unfinished line has been stored, so that line must be ended.
         self._is_line_dropped = False  # the start of an unfinished line was dropped, so its end must be too
         self.is_shut = False
 
@@ -53,7 +60,10 @@ class FloodGate:
         return data, 0
 
     def _drop(self, data: bytes) -> tuple[bytes, int]:
-        """Drop `data`, apart from the end of a line whose start was stored. If that end has not arrived, the line is cut."""
+        """Drop `data`, and return the bytes that must still be stored and the number of lost lines.
+
+        The stored bytes are the end of a line whose start was stored. If that end has not arrived, a newline cuts the line short.
+        """
         end = 0
         ending = b""
         if self._is_line_stored:
@@ -69,19 +79,22 @@ class FloodGate:
 
 @dataclass(slots=True)
 class _Loss:
+    """The lines of one stream that were lost for one reason, with the times of the first and the last loss."""
+
     first_us: int
     last_us: int = 0
     lines: int = 0
 
 
 class Capture:
-    """The streams of one task."""
+    """Writes the streams of one task into `directory`. `source` says whose output it is, and whether floods are dropped."""
 
     def __init__(self, directory: Path, source: LogSource, now_ms: int) -> None:
         self._directory = directory
+        # The runner enforces an application's retention. The writers of any other task remove their own oldest segments.
         self._writers = {stream: LogWriter(directory, stream, keeps_all=bool(source.application)) for stream in STREAM_NAMES}
         self._gates: dict[str, FloodGate] = {stream: FloodGate(now_ms) for stream in STREAMS if source.drops_floods}
-        self._losses: dict[tuple[str, str], _Loss] = {}  # that have yet to be reported, by stream and reason
+        self._losses: dict[tuple[str, str], _Loss] = {}  # the losses that have yet to be reported, by stream and reason
         self.dropped_lines = 0
 
     @property
@@ -96,8 +109,8 @@ class Capture:
         if self._gates:
             data, dropped = self._gates[stream].admit(data, now_ms)
         if dropped and (stream, _TOO_FAST) not in self._losses:
-            self._writers[stream].note(FLOODED)
-        refused = self._writers[stream].write(data, now_us)
+            self._writers[stream].note(FLOODED)  # leaves a marker file for readers of the raw output
+        refused = self._writers[stream].write(data, now_us)  # the number of lines that the disk did not take
         if dropped:
             self._count_loss(stream, _TOO_FAST, dropped, now_us)
         if refused:
@@ -114,7 +127,7 @@ class Capture:
         for (stream, reason), loss in list(self._losses.items()):
             seconds = max(loss.last_us - loss.first_us, _LOSS_US_MIN) / 1e6
             text = f"{loss.lines:,} lines of {stream} were dropped within {seconds:.1f} s, because {reason}\n"
-            if not self._writers[NOTICES].write(text.encode(), loss.first_us):
+            if not self._writers[NOTICES].write(text.encode(), loss.first_us):  # No line was refused.
                 del self._losses[stream, reason]
 
     def take_rotation(self) -> bool:
@@ -125,7 +138,7 @@ class Capture:
         return has_rotated
 
     def end_entries(self) -> None:
-        """Keep the output of the next command apart from an unfinished line of the last one."""
+        """End any unfinished line, so that the output of the task's next command begins an entry of its own."""
         for writer in self._writers.values():
             writer.end_entry()
 

@@ -21,14 +21,16 @@ from typing import Final, NamedTuple
 
 from loggos.fleet.runner.log_text import CONTROL_SEQUENCE
 
-JOIN_US: Final = 1_000_000  # after a longer pause, a line does not continue the one before
-LINE_US_MAX: Final = 60_000_000  # what a line gains later than this after its start is another entry
+JOIN_US: Final = 1_000_000  # After a longer pause, a line does not continue the entry before it.
+LINE_US_MAX: Final = 60_000_000  # An unfinished line is cut after this time, and its later bytes are another entry.
 ENTRY_BYTES: Final = 64 << 10  # a longer entry is cut at the next opportunity
-_JUDGED_BYTES: Final = 300  # of the start of a line
-_LEAD_LINES: Final = 8  # before a traceback's first frame, which may belong to it
+_JUDGED_BYTES: Final = 300  # Only this much of the start of a line is matched against the patterns.
+_LEAD_LINES: Final = 8  # This many lines before a traceback are searched for its introduction.
 
 _COLOURS: Final = re.compile(CONTROL_SEQUENCE.encode())
 _CHAIN: Final = rb"During handling of the above exception|The above exception was the direct cause"
+# The lines that start a traceback: "python", "group", "file" and "chain" are Python's, "at" is a frame of Java or Node.js, and
+# "panic" and "goroutine" are Go's.
 _OPENERS: Final = {
     "python": rb"Traceback \(most recent call",
     "group": rb" +\+ Exception Group Traceback",
@@ -39,10 +41,13 @@ _OPENERS: Final = {
     "chain": _CHAIN,
 }
 _OPENER: Final = re.compile(b"|".join(b"(?P<%s>%s)" % (name.encode(), pattern) for name, pattern in _OPENERS.items()))
+# Finds the next line that may open a traceback. A line that starts with a colour code may, once that code is removed.
 _NEXT_OPENER: Final = re.compile(rb"\n(?:[ \t]*\x1b|%s)" % b"|".join(_OPENERS.values()))
 # The state after each opener. After any other it is "rest".
 _FIRST_STATES: Final = {"python": "frames", "file": "frames", "panic": "go", "goroutine": "go", "chain": "chained"}
+# An indented or empty line, Java's "Caused by", the end of a Node.js error, or the details from PostgreSQL or SQLAlchemy.
 _REST: Final = rb"\s|Caused by: |\}\s*$|Node\.js v|(DETAIL|HINT|CONTEXT|LINE \d+):|\[(SQL|parameters):|\(Background on"
+# An indented or empty line, a fixed phrase of Go's runtime, a call like "main.run(", or a name whose line is still unfinished.
 _GO: Final = rb"\s|goroutine |created by |\[signal |exit status |panic\(|[\w/%-]+\.[\w./*%-]*[(\[]|[\w./*%()-]+\Z"
 # By state, the lines that continue a traceback, each with the following state.
 _STEPS: Final = {
@@ -53,12 +58,13 @@ _STEPS: Final = {
 }
 # What precedes a traceback in the same write: Node's excerpt of the source, a message with a Java exception, or one line.
 _LEAD: Final = re.compile(rb"(?m)^(?:\S+:\d+\n.*\n\s*\^+\n(?:.*\n){1,5}|.+\n(?:[\w$]+\.)+[\w$]*(?:Exception|Error)\b.*\n|.+\n)\Z")
-_ALARM: Final = re.compile(rb"(?i)error|exception|fail|fatal|critical|panic|warn")  # in a line that may introduce a traceback
+# A log line with one of these words may introduce a traceback.
+_ALARM: Final = re.compile(rb"(?i)error|exception|fail|fatal|critical|panic|warn")
 _CHARACTER_BYTES_MAX: Final = 4  # in UTF-8
 
 
 class Mark(NamedTuple):
-    """The start of entries that were captured at `time_us`."""
+    """The start of entries that were captured at `time_us`. With `is_one_entry`, all bytes up to the next mark are one entry."""
 
     offset: int
     is_one_entry: bool
@@ -76,7 +82,10 @@ class Marker:
         self._last_us = 0
 
     def mark(self, data: bytes, offset: int, now_us: int) -> list[Mark]:
-        """Return the marks for the next bytes of the stream, which begin at `offset`. The first may be before that."""
+        """Return the marks for `data`, the next bytes of the stream, which begin at `offset`.
+
+        The first mark may be before `offset`, if the last line of an earlier write turns out to introduce a traceback.
+        """
         position = self._first_line(data, offset, now_us)
         marks: list[Mark] = []
         plain_from = position  # no line from here on is part of a traceback
@@ -116,7 +125,10 @@ class Marker:
         return marks
 
     def _first_line(self, data: bytes, offset: int, now_us: int) -> int:
-        """Return the first position at which an entry can begin."""
+        """Return the first position in `data` at which an entry can begin, which is after the rest of an unfinished line.
+
+        A pause, or an unfinished line that is too long or too old, also ends the present traceback.
+        """
         has_paused = now_us - self._last_us > JOIN_US
         self._last_us = now_us
         is_overdue = offset - self._entry.offset >= ENTRY_BYTES or now_us - self._entry.time_us > LINE_US_MAX
@@ -133,6 +145,8 @@ class Marker:
         """Return whether the last line of an earlier write introduces the traceback that begins here."""
         if self._entry.is_one_entry or now_us - self._entry.time_us > JOIN_US or not self._line.strip():
             return False
+        # A bare frame always follows its message. A Go panic has no introduction. Any other needs a line that sounds like an
+        # error.
         return kind in ("at", "file") or (kind != "panic" and bool(_ALARM.search(self._line)))
 
     def _begin(self, marks: list[Mark], mark: Mark) -> None:

@@ -6,6 +6,11 @@ task's *serial* numbers it among the node's tasks. A *position* is a serial and 
 
 There are two ways to read. A search merges the spans of all streams by time, and opens each only when the merge reaches it. A
 read from a position goes by offsets, so no clock can make it miss an entry.
+
+The *runner* is the process that starts a node's *tasks*, the replicas of services and jobs, and stores their output. The streams
+are stdout, stderr, and NOTICES for reports of dropped lines. The request's mode is "search" or "begin" for a search, and "follow"
+or "ship" (copying to a Kafka topic) for a read from a position. Output is *unstamped* if an older version stored it without
+times.
 """
 
 from __future__ import annotations
@@ -24,11 +29,12 @@ from loggos.fleet.runner.log_streams import Span, StoredStream
 from loggos.fleet.runner.log_text import NOTICES, STREAM_NAMES, contains, find_texts
 from loggos.fleet.runner.protocol import Message
 
-TEXT_BYTES_MAX: Final = 1 << 20  # of a page, before compression
+TEXT_BYTES_MAX: Final = 1 << 20  # the most text in a page, before compression
 ENTRIES_MAX: Final = 8_000
-PACKED_BYTES_MAX: Final = 160 << 10  # leaves room for a position within the 256 KiB of a message between agents
-TASKS_MAX: Final = 500  # that one page adds to a position, or names as unstamped
-SCAN_S: Final = 1.0  # after which a search returns what it has
+# The most after compression. With a position, that fits the 256 KiB of a message between nodes.
+PACKED_BYTES_MAX: Final = 160 << 10
+TASKS_MAX: Final = 500  # the most tasks that one page adds to a position, or lists as unstamped or absent
+SCAN_S: Final = 1.0  # After this time, a search returns what it has found, and the client asks for the next page.
 SHRINK_TENTHS: Final = 9  # A page that is too large is cut to this many tenths of the entries that would fit on average.
 
 # These are plain tuples, because a search handles one for every entry that it reads.
@@ -69,6 +75,7 @@ class PageReader:
         """Return the page."""
         with suppress(OSError):  # The lock is created by a disk's first runner, and never written.
             self._page["begun_us"] = self._store.layout.lock.stat().st_mtime_ns // 1000
+        # The cluster expects these tasks here, but they have no stamped output.
         others = sorted(self._known.keys() - self._tasks.keys())[-TASKS_MAX:]
         self._page["unstamped"] = {task: self._known[task] for task in others if self._store.layout.output(task).exists()}
         self._page["absent"] = [task for task in others if task not in self._page["unstamped"]]
@@ -87,6 +94,8 @@ class PageReader:
         """Return the offset up to which a stream is read. An entry that may still grow is left for a later page."""
         if task not in self._store.live or self._request["mode"] == "search":
             return stream.end
+        # A user who follows the log sees a complete line at once. Shipping and text filters need final entries, so they wait to
+        # see whether the line introduces a traceback.
         end, is_settling = stream.settled_end(is_eager=self._request["mode"] != "ship" and not self._query["texts"])
         self._page["is_settling"] = is_settling or self._page.get("is_settling", False)
         return end
@@ -102,7 +111,7 @@ class PageReader:
                 yield time_us, task, rank, offset, data
 
     def _fill(self, rows: Iterable[Row]) -> tuple[list[Row], bool]:
-        """Put the first rows into the page. Return them, and whether any may be left."""
+        """Put as many rows into the page as its limits allow. Return those rows, and whether further rows may be left."""
         entries_max = min(self._query["entries_max"] or ENTRIES_MAX, ENTRIES_MAX)
         taken: list[Row] = []
         text_bytes = 0
@@ -134,7 +143,10 @@ class PageReader:
     # --- by time ----------------------------------------------------------------------------------------------------------------
 
     def _present(self) -> Message:
-        """Return the position after all that has been written, at which a search ends, and put it into the page."""
+        """Return the position after all that has been written, and put it into the page.
+
+        Later pages of the search also end there.
+        """
         live = self._store.live & self._tasks.keys()
         offsets = {task: [self._settled_end(task, stream) for stream in self._streams(task)] for task in live}
         position = {"serial": max((kept.serial for kept in self._tasks.values()), default=0), "offsets": offsets}
@@ -175,20 +187,26 @@ class PageReader:
                 if task in ends:
                     stream.end = min(stream.end, ends[task][number])
                 spans = list(stream.spans())
-                if stream.start and spans and not kept.source.application:  # Its shim has removed the older segments.
+                # Outside applications, the process that captures a task's output removes its oldest files, so earlier entries are
+                # missing.
+                if stream.start and spans and not kept.source.application:
                     self._page["trimmed_us"] = max(self._page["trimmed_us"], spans[-1].first_us)
                 for span in spans:
                     if span.last_us >= since_us and span.first_us < until_us:
                         yield task, name, stream, span
 
     def _order(self, key: RowKey) -> RowKey:
-        """Return what sorts a key in the direction of the search. Applied twice, it gives the key."""
+        """Return the sort key for the direction of the search, which is `key` negated if that is backward.
+
+        It is its own inverse.
+        """
         if not self._is_backward:
             return key
         time_us, task, rank, offset = key
         return -time_us, -task, -rank, -offset
 
     def _set_next(self, key: RowKey) -> None:
+        """Record in the page the key beyond which the next page continues."""
         time_us, task, rank, offset = key
         self._page["next"] = time_us, task, _RANKED[rank], offset
 
@@ -233,6 +251,7 @@ class PageReader:
                 starts[number] = stream.start
                 sources.append(self._rows_on(task, name, stream))
         taken, is_full = self._fill(heapq.merge(*sources))
+        # A full page continues after the last entry that it took from each stream. Otherwise every stream was read to its end.
         for _, task, rank, offset, data in taken:
             offsets[task][STREAM_NAMES.index(_RANKED[rank])] = offset + len(data)
         reached = offsets if is_full else ends

@@ -5,6 +5,10 @@ bound are cut to an equal share, so the one that floods loses its own output fir
 
 Each stream of a task is stored in *segments*, which are files that are named after their first offset. The segment is the unit
 of removal. The output of tasks that belong to no application has a simpler budget, `LogBudget`.
+
+The *runner* is the process that starts a node's *tasks*, the replicas of services and jobs. An *application* is a group of those
+services and jobs. The node's *agent* process sends the runner each application's limits. `source.json` names a task's
+application.
 """
 
 from __future__ import annotations
@@ -29,11 +33,11 @@ from loggos.fleet.runner.logs import LogBudget, remove_segment, segments
 from loggos.fleet.runner.protocol import known_fields
 from loggos.fleet.runner.trees import remove_tree
 
-TASKS_MAX: Final = 20_000  # of all applications, whose output is kept; each takes some of the runner's memory
+TASKS_MAX: Final = 20_000  # Output is kept for at most this many tasks in total, since each takes some of the runner's memory.
 BLOCK_BYTES: Final = 4_096  # the least that a file takes
-STEP_MS: Final = 20  # of removals, between two turns of the runner's loop
-CHECK_MS_MAX: Final = 3_600_000  # between two checks while there is output, in case the clock was changed
-FILE_TIME_LAG_US: Final = 20_000  # the times of files lag by up to a tick of the kernel
+STEP_MS: Final = 20  # the longest that removals may hold up the runner's event loop
+CHECK_MS_MAX: Final = 3_600_000  # While there is output, expiry is checked at least this often, in case the clock was changed.
+FILE_TIME_LAG_US: Final = 20_000  # A file's modification time may lag behind the write by a tick of the kernel.
 _SOURCE: Final = "source.json"
 
 
@@ -59,7 +63,7 @@ class Kept:
     source: LogSource
     serial: int
     size_bytes: int = 0
-    oldest: Segment | None = None  # the next to remove
+    oldest: Segment | None = None  # the segment that would be removed next
     times_us: tuple[int, int] = (0, NEVER_US)  # All its entries were written between these times.
 
 
@@ -68,24 +72,28 @@ def _host_clocks() -> tuple[float, float]:
 
 
 class LogStore:
-    """The output of all tasks of a node. `advance` must be called at `due_ms`, unless that is 0."""
+    """The output of all tasks of a node. `advance` must be called at `due_ms`, unless that is 0.
+
+    `bytes_max` limits the output of all applications together. With 0, the limit is DISK_SHARE of the file system.
+    """
 
     def __init__(self, layout: Layout, bytes_max: int = 0, read_clocks: ReadClocks = _host_clocks) -> None:
         self.layout = layout
         self._clock = ExpiryClock(layout.log_clock, read_clocks)
         self._bytes_max = bytes_max
         stored = {int(name): self.load(int(name)) for name in os.listdir(layout.logs) if name.isdecimal()}
+        # by task; applications only
         self.kept = {task: kept for task, kept in stored.items() if kept and kept.source.application}
-        self.live: set[int] = set()
+        self.live: set[int] = set()  # the tasks that may still write
         self.trimmed_us: dict[str, int] = {}  # by application: earlier output may have been removed for lack of space
         with suppress(OSError, ValueError):
             self.trimmed_us = json.loads(layout.trimmed_logs.read_bytes())
         self._serial = max((kept.serial for kept in stored.values() if kept), default=0)
-        self._others = LogBudget(layout, others=self.kept)
+        self._others = LogBudget(layout, others=self.kept)  # manages the output of all tasks that are not in `kept`
         self._limits: dict[str, _Limits] = {}  # by application, as the agent has last named them
         self._unmeasured = set(self.kept)  # the tasks whose sizes are outdated
         self._unwanted: set[int] = set()  # ended tasks that no search finds, and whose files have yet to be removed
-        self._steps: Iterator[None] | None = None
+        self._steps: Iterator[None] | None = None  # the pass of removals that is under way
         self.due_ms = now_ms() if self.kept else 0
         # The version rises with each write, so that an agent can wait for the next. It begins above those of earlier runners.
         self.first_version = time.time_ns() // 1000
@@ -93,7 +101,7 @@ class LogStore:
         self.written = {kept.source.application: self.version for kept in self.kept.values()}  # the version of each last write
 
     def load(self, task: int) -> Kept | None:
-        """Return the record of a task from the disk, or None if it has no stamped output."""
+        """Return a task's record from the disk, or None if its `source.json` is missing or unreadable."""
         try:
             values = json.loads((self.layout.output(task) / _SOURCE).read_bytes())
             return Kept(LogSource(**known_fields(LogSource, values)), int(values["serial"]))
@@ -106,6 +114,7 @@ class LogStore:
         self.kept.pop(task, None)
         self._unwanted.discard(task)
         self._others.open(task)
+        # The clock keeps serials rising across restarts, even if all earlier output has been removed.
         self._serial = max(self._serial + 1, time.time_ns() // 1000)
         self.live.add(task)
         if source.application:
@@ -142,9 +151,10 @@ class LogStore:
         return [task for task, kept in self.kept.items() if kept.source.application == application]
 
     def retain(self, applications: Mapping[str, tuple[int, int, int]]) -> bool:
-        """Set each application's first task, time to keep in ms, and bytes to keep.
+        """Set each application's limits: the id of its first task, the time to keep in ms, and the bytes to keep.
 
-        The output of earlier tasks and of other applications is removed. Returns whether all of that is gone.
+        The output of unlisted applications is removed. So is that of tasks with lower ids, which belonged to an earlier
+        application of the same name. Returns whether all of that is gone.
         """
         self._limits = {name: _Limits(keep_ms, size_bytes) for name, (_, keep_ms, size_bytes) in applications.items()}
         first_tasks = {name: first_task for name, (first_task, _, _) in applications.items()}
@@ -158,7 +168,10 @@ class LogStore:
         return self.discard(removed) and self.live.isdisjoint(removed)
 
     def discard(self, tasks: Collection[int]) -> bool:
-        """Remove the output of those of `tasks` that have ended, and return whether it is gone. The rest goes in steps."""
+        """Begin to remove the output of those of `tasks` that have ended.
+
+        Return whether it is gone; if not, `advance` continues.
+        """
         for task in set(tasks) - self.live:
             self.kept.pop(task, None)
             self._unwanted.add(task)
@@ -207,7 +220,7 @@ class LogStore:
         if self._unmeasured:
             self.due_ms = now_ms()
         elif waits_s:
-            wait_ms = min(min(waits_s) * 1000 + 1, CHECK_MS_MAX)
+            wait_ms = min(min(waits_s) * 1000 + 1, CHECK_MS_MAX)  # 1 ms more, so that the segment has expired by then
             self.due_ms = now_ms() + max(int(wait_ms), 0)
         else:
             self.due_ms = 0
@@ -218,19 +231,24 @@ class LogStore:
         return self._limits.get(application, _Limits(newest.keep_ms, newest.size_bytes))
 
     def _node_bytes(self) -> int:
+        """Return the space that the output of all applications may take on this node."""
         with suppress(OSError):
             return self._bytes_max or int(shutil.disk_usage(self.layout.logs).total * DISK_SHARE)
         return NEVER_US  # so large that it is no limit
 
     def _trim(self, application: str, group: dict[int, Kept], cutoff_s: float, bytes_max: int, tasks_max: int) -> Iterator[None]:
-        """Remove an application's oldest segments until the rest is within the limits."""
+        """Remove an application's oldest segments until none was written before `cutoff_s`, and the rest is within both limits.
+
+        `group` has the application's tasks. This yields after each removal.
+        """
         size_bytes = _size_of(group)
         queue = [(kept.oldest, task) for task, kept in group.items() if kept.oldest]
         heapq.heapify(queue)
         while queue:
             segment, task = heapq.heappop(queue)
             kept = group[task]
-            if self.kept.get(task) is not kept:  # its id was used again, as after a restore
+            # Another task has taken this id meanwhile, as can happen after a restore from a backup.
+            if self.kept.get(task) is not kept:
                 continue
             if segment.written_s > cutoff_s:  # It has not expired, so it is removed only for lack of space.
                 if size_bytes <= bytes_max and len(group) <= tasks_max:
@@ -280,11 +298,11 @@ class LogStore:
         kept.oldest = min(firsts, default=None)
         if is_live:
             return
-        if kept.oldest is None:
+        if kept.oldest is None:  # Without any output, the directory itself expires, counted from the task's start.
             started_s = files[_SOURCE].st_mtime if _SOURCE in files else 0.0
             kept.oldest = Segment(started_s, stream="", offset=0)
         _, last_us = kept.times_us
-        if last_us == NEVER_US:
+        if last_us == NEVER_US:  # The times have not been read yet.
             spans = [span for stream in STREAM_NAMES for span in StoredStream(directory, stream).spans()]
             first_us = min((span.first_us for span in spans), default=0)
             last_us = max((span.last_us for span in spans), default=0)

@@ -3,6 +3,8 @@
 The stream's bytes are stored in *segments*, which are files named STREAM.OFFSET after their first byte. Each segment has an
 *index*, a file of *marks* (log_marks.py). A mark is two integers of 64 bits: its *place* and its time. The place is twice the
 offset, plus 1 if all bytes up to the next mark are one entry, such as a traceback. Otherwise each line there is an entry.
+
+A *task* is one replica of a service or job, and its *shim* is the parent process that captures its output.
 """
 
 from __future__ import annotations
@@ -20,15 +22,16 @@ from loggos.fleet.runner.log_marks import JOIN_US
 from loggos.fleet.runner.log_text import NEVER_US
 from loggos.fleet.runner.logs import INDEX, MARK, segments
 
-SETTLE_S: Final = 1.5 * JOIN_US / 1e6  # after the last write, until no further line can join the last entry
-BLOCK_BYTES: Final = 96 << 10  # of one read, which stays in the processor's cache
+# A line can join the last entry for JOIN_US after a write. After this time, which adds a margin, that entry is final.
+SETTLE_S: Final = 1.5 * JOIN_US / 1e6
+BLOCK_BYTES: Final = 96 << 10  # the size of one read, which is small enough to stay in the processor's cache
 
 Finder = Callable[[bytes], list[int] | None]  # returns the positions in a block that may be hits, or None for all
 Found = tuple[int, int, bytes]  # the time, offset and bytes of an entry
 
 
 class Span(NamedTuple):
-    """The entries of one index. They are in the order of time, and end at the offset `stop`."""
+    """The entries that one segment's index describes. They are in the order of time, between the offsets `start` and `stop`."""
 
     segment: int
     first_us: int
@@ -38,7 +41,7 @@ class Span(NamedTuple):
 
 
 class StoredStream:
-    """A stream as it was when this was created. What is removed meanwhile is left out."""
+    """A view of a stream between the offsets `start` and `end` that it had when this was created. Removed files are skipped."""
 
     def __init__(self, directory: Path, stream: str) -> None:
         self._prefix = f"{directory}/{stream}."
@@ -65,13 +68,16 @@ class StoredStream:
                 _, last_us = MARK.unpack(os.pread(index.fileno(), MARK.size, (count - 1) * MARK.size))
                 first_offset = place >> 1
                 if first_us and first_offset < stop:  # A loss of power can leave a file of zeros.
+                    # If the last mark is zeroed, its time is unknown. The latest time that is still before the default `until_us`
+                    # keeps the span in searches.
                     yield Span(segment, first_us, last_us or NEVER_US - 1, max(first_offset, self.start), stop)
                     stop = first_offset
 
     def settled_end(self, *, is_eager: bool) -> tuple[int, bool]:
-        """Return the offset up to which a running task's entries can no longer grow, and whether waiting will move it on.
+        """Return the offset up to which a running task's entries can no longer grow, and whether waiting will advance it.
 
-        With `is_eager`, a complete line counts, although it may yet turn out to introduce a traceback.
+        The second value is True if a complete entry is held back for SETTLE_S. With `is_eager`, a single complete line is not
+        held back, although it may yet turn out to introduce a traceback.
         """
         span = next(self.spans(), None)
         last = next(self.entries(span, is_backward=True), None) if span else None
@@ -99,9 +105,11 @@ class StoredStream:
         times = numbers[1::2]
 
         def offset_of(mark: int) -> int:
+            """Return the offset of the mark with this index, clamped to the span."""
             return min(max(places[mark] >> 1, span.start), span.stop) if mark < len(places) else span.stop
 
         def mark_at(offset: int) -> int:
+            """Return the index of the last mark at or before an offset."""
             return bisect_right(places, offset << 1 | 1) - 1
 
         # Divide the wanted marks into blocks of about BLOCK_BYTES. `bounds` has the first mark of each, and then `end`.

@@ -1,4 +1,4 @@
-"""How captured output is shown to people, and what a search for a text finds in it."""
+"""Makes the captured output of a program readable, by removing colours and redrawn progress bars, and searches it for texts."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
-NOTICES: Final = "loggos"  # the stream in which a task's shim reports dropped lines
+NOTICES: Final = "loggos"  # the name of a third stream, in which Loggos reports lines that it has dropped
 STREAM_NAMES: Final = ("stdout", "stderr", NOTICES)
-NEVER_US: Final = 1 << 62
+NEVER_US: Final = 1 << 62  # a time in microseconds that is later than any real one
 CONTROL_SEQUENCE: Final = r"\x1b\[[0-?]*[ -/]*[@-~]"  # ECMA-48, section 5.4: colours and movements of the cursor
 _CONTROL_SEQUENCES: Final = re.compile(CONTROL_SEQUENCE)
 _NOT_LETTERS: Final = re.compile(r"[\W\d]+")
@@ -22,7 +22,10 @@ def readable(raw: str) -> str:
 
 
 def _last_states(line: str) -> str:
-    """Drop what a carriage return overwrites with the same words. Other text stays, so that no output can hide another."""
+    """Reduce a line that was redrawn with carriage returns, like a progress bar, to its last state.
+
+    A state is dropped only if the next has the same letters, ignoring digits and punctuation. So no output can hide other text.
+    """
     states = [(state, _NOT_LETTERS.sub("", state)) for state in line.split("\r") if state.strip()]
     kept = [state for (state, words), (_, next_words) in pairwise(states) if words != next_words]
     if states:
@@ -46,7 +49,8 @@ def contains(raw: str, texts: Sequence[str], ignores_case: bool) -> bool:
 def find_texts(block: bytes, texts: Sequence[str], ignores_case: bool) -> list[int] | None:
     """Return the positions at which raw output has any of `texts`: for each text, the first in each line.
 
-    Returns None if the block has a hit, but colours or letter case hide its position. Then try each line with `contains`.
+    Returns None if the block has a hit, but colours or non-ASCII letter case hide its position. The caller must then test each
+    line with `contains`.
     """
     if b"\x1b" in block or (ignores_case and not all(text.isascii() for text in texts)):
         text = _CONTROL_SEQUENCES.sub("", block.decode(errors="replace"))

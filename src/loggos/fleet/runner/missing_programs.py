@@ -1,13 +1,18 @@
-"""Recognises a missing program in the output of a command, and names the package that has it."""
+"""Recognises a missing program in the output of a command, and names the package that has it.
+
+Loggos adds this advice to the error of a build or a service that has failed on one of the cluster's nodes.
+"""
 
 from __future__ import annotations
 
 import re
 from typing import Final
 
-OUTPUT_BYTES: Final = 4096  # of the end of a command's output; npm prints several lines after the shell's message
+# Callers search this much of the output's end, since npm prints several lines after the shell's message.
+OUTPUT_BYTES: Final = 4096
 _NODE: Final = "Node.js (`apt install nodejs npm`, or from nodejs.org)"
 _COMPILER: Final = "a compiler (`apt install build-essential`)"
+# By program: the words that complete "PROGRAM was not found: install ... on every node".
 _PACKAGES: Final = {
     **dict.fromkeys(("node", "npm", "npx", "corepack"), _NODE),
     **{name: f"it (`npm install --global {name}`)" for name in ("pnpm", "yarn", "bun")},
@@ -20,10 +25,11 @@ _PACKAGES: Final = {
     "msgfmt": "it (`apt install gettext`)",
 }
 _NAME: Final = r"([\w.+/-]{1,80})"
+# The messages with which various tools report a missing program. The group of each is the program's name.
 _MESSAGES: Final = (
     rf"(?m)(?:sh|\d): {_NAME}: (?:command )?not found$",  # of a shell
     rf"env: \W?{_NAME}\W?: No such file",  # of a script's first line
-    rf"cannot run '{_NAME}': No such file",  # of the runner
+    rf"cannot run '{_NAME}': No such file",  # of Loggos itself
     rf"command '{_NAME}' failed: No such file",  # of setuptools
     rf'exec: "{_NAME}": executable file not found',  # of Go
     rf"(?m)Error: not found: {_NAME}$",  # of node-gyp
@@ -31,6 +37,7 @@ _MESSAGES: Final = (
     r"Could not run (curl-config)",
     r"Can't find (msgfmt)",
 )
+# Go's messages when a module needs a later toolchain, and downloading it is turned off or has failed.
 _OLD_GO: Final = r"requires go >= (\d[\w.]*) \(running go (\d[\w.]*)"
 _NO_GO_DOWNLOAD: Final = r"(?m)^go: download go(\d[\w.]*)[^:\n]*: (.{1,300})"
 
@@ -46,6 +53,6 @@ def missing_program(output: str) -> str:
         return f"Go {needed} is needed, and cannot be downloaded ({reason}): install it on every node"
     names = [name for message in _MESSAGES for name in re.findall(message, output)]
     for name in names:
-        if package := _PACKAGES.get(name.rpartition("-gnu-")[2]):  # Python calls x86_64-linux-gnu-gcc.
+        if package := _PACKAGES.get(name.rpartition("-gnu-")[2]):  # Python's builds call gcc by names like x86_64-linux-gnu-gcc.
             return f"{name} was not found: install {package} on every node"
     return f"{names[-1]} was not found" if names else ""

@@ -1,8 +1,11 @@
 """Follows the most memory that a task has held, from the kernel's high-water marks, so that no spike falls between two readings.
 
-Neither mark is what a limit kills for. A cgroup's includes the page cache, of which only the size before and after an interval
-is known. A process's (VmHWM) includes the files that it maps, and ends with the process. The cgroup's page faults outlast a
-process, but count memory that is freed and taken again each time. So there are two results:
+A *task* is one replica of a service or job, and the result serves to recommend its memory limit. Memory is *held* if the kernel
+cannot reclaim it, and only that gets a task killed. No mark measures it exactly.
+
+A cgroup's mark includes the page cache, of which only the size before and after an interval is known. A process's mark (VmHWM)
+includes the files that it maps, and ends with the process. The cgroup's page faults outlast a process, but count memory that is
+freed and taken again each time. So there are two results:
 
 - `peak_bytes` is what the cgroup's mark and one of the others confirm. It may be too low, so it is a reason to raise a limit.
 - `ceiling_bytes` is the most that they suggest, with mapped files. It may be too high, so it is a reason not to lower one.
@@ -19,10 +22,12 @@ from typing import Final, NamedTuple
 from loggos.fleet.runner.cgroups import Cgroup, Memory
 from loggos.fleet.runner.processes import Process, descendants, proportional_bytes, read_proc
 
-INTERVAL_MS: Final = 2_000
-STILL_BYTES: Final = 1 << 20  # a task's processes are not read until one of its cgroup's figures has moved this far
-STILL_INTERVALS_MAX: Final = 15  # version 1 counts the fault of a huge page as that of a small one, so a spike may not show
-FILLED_SHARE: Final = 0.98  # of the limit; from here the kernel evicts page cache to make room
+INTERVAL_MS: Final = 2_000  # between two readings
+STILL_BYTES: Final = 1 << 20  # A reading is skipped until one of the cgroup's counters has moved this far.
+# A reading is still taken this often. cgroup v1 counts the fault of a huge page like that of a small one, so a spike may not show
+# in its counters.
+STILL_INTERVALS_MAX: Final = 15
+FILLED_SHARE: Final = 0.98  # From this share of the limit, the kernel evicts page cache to free memory.
 
 
 def _largest_child_bytes() -> int:
@@ -42,7 +47,11 @@ def _marks(process: Process) -> tuple[int, int]:
 
 
 class Reading(NamedTuple):
-    """A cgroup's high-water mark (`charged`), whether that mark could then be reset, and the cgroup's present memory."""
+    """A cgroup's high-water mark (`charged`), whether that mark could then be reset, and the cgroup's present memory.
+
+    In `memory`, `held`, `cache` and `mapped` (the cache that processes have mapped) are present sizes. `faulted` and `evicted`
+    are totals of the bytes gained by page faults, and evicted from the cache.
+    """
 
     charged: int = 0
     is_reset: bool = True
@@ -60,7 +69,8 @@ def between(before: Reading, now: Reading, limit: int, falls: list[int], exited:
     # There are three estimates of the most that was held: by page faults, by the processes' marks, and by the cgroup's mark.
     by_faults = old.held + new.faulted - old.faulted
     by_processes = max(new.held + sum(falls), exited)
-    is_filled = now.charged >= FILLED_SHARE * limit  # then a spike shows as the cache that it has evicted
+    # At the limit, a spike evicts cache, so only the cache that is left afterwards is subtracted.
+    is_filled = now.charged >= FILLED_SHARE * limit
     cache = new.cache if is_filled else max(new.cache, old.cache)
     by_cgroup = now.charged - cache
     if not before.is_reset and now.charged == before.charged:  # the cgroup's mark may be from any earlier time
@@ -70,7 +80,8 @@ def between(before: Reading, now: Reading, limit: int, falls: list[int], exited:
     confirmed = min(by_cgroup, max(by_processes, by_faults))
     peak = max(confirmed, new.held)
 
-    # The ceiling also allows for a spike that the cache has hidden by growing since, and for that of any single process.
+    # The ceiling also allows for two spikes that `by_cgroup` can miss. One came while the cache was smaller than at the readings,
+    # so only the cache that lasted throughout is subtracted. The other is the high-water mark of any single process.
     evicted = new.evicted - old.evicted
     lasting_cache = max(min(old.cache, new.cache) - evicted, 0)
     hidden_spike = min(now.charged - lasting_cache, by_faults)
@@ -81,24 +92,24 @@ def between(before: Reading, now: Reading, limit: int, falls: list[int], exited:
 
 
 class PeakMeter:
-    """The peak memory of the task that the calling process, its shim, runs. It covers all starts of the task's command."""
+    """Measures a task's peak memory from within the task's supervising parent process. It covers all restarts of the command."""
 
     def __init__(self, limit_bytes: int, cgroup: Cgroup | None) -> None:
         self._limit_bytes = limit_bytes
         self._cgroup = cgroup
-        self._mark: int | None = None  # the descriptor of the cgroup's peak
+        self._mark: int | None = None  # the descriptor of the file with the cgroup's high-water mark
         self._last = Reading()
         self._summed_bytes = 0  # the highest sum of the processes' marks, in which shared pages count repeatedly
-        self._exited_bytes = 0
-        self._intervals = 0  # since the last reading
+        self._exited_bytes = 0  # the mark of the largest child that had exited before the command's start
+        self._intervals = 0  # how many intervals have passed since the last reading
         self.peak_bytes = 0
         self.ceiling_bytes = 0
 
     def begin(self) -> None:
-        """Prepare for a start of the command. The processes before it, such as those of `prepare`, do not count."""
+        """Prepare for a start of the command. Earlier processes, such as those of the task's build, do not count."""
         self._exited_bytes = _largest_child_bytes()
         if self._cgroup is not None and self._mark is None:
-            with suppress(OSError):  # version 2 has no peak before Linux 5.19
+            with suppress(OSError):  # cgroup v2 has no peak before Linux 5.19
                 self._mark = self._cgroup.open_peak()
 
     def is_still(self) -> bool:
@@ -113,7 +124,7 @@ class PeakMeter:
         return all(abs(now - before) < STILL_BYTES for now, before in zip(memory, self._last.memory, strict=True))
 
     def read(self) -> None:
-        """Take account of the time since the last call."""
+        """Take a reading, and raise `peak_bytes` and `ceiling_bytes` to what was reached since the last one."""
         self._intervals = 0
         processes = descendants(os.getpid()) if sys.platform == "linux" else []
         marks = list(map(_marks, processes))
@@ -133,14 +144,16 @@ class PeakMeter:
             self._note(peak_bytes=max(held + max(falls, default=0), exited), ceiling_bytes=held + sum(falls))
 
     def _read_cgroup(self, cgroup: Cgroup, mark: int, falls: list[int], exited: int) -> None:
+        """Read and reset the cgroup's high-water mark through the descriptor `mark`, and record the interval's estimates."""
         charged = int(os.pread(mark, 64, 0))
         is_reset = False
-        with suppress(OSError):  # version 2 has no reset before Linux 6.12
+        with suppress(OSError):  # cgroup v2 has no reset before Linux 6.12
             is_reset = os.pwrite(mark, b"0", 0) > 0
         now = Reading(charged, is_reset, cgroup.memory())
         self._note(*between(self._last, now, self._limit_bytes, falls, exited))
         self._last = now
 
     def _note(self, peak_bytes: int, ceiling_bytes: int) -> None:
+        """Raise both results to these estimates, but never above the task's limit."""
         self.peak_bytes = max(self.peak_bytes, min(peak_bytes, self._limit_bytes))
         self.ceiling_bytes = max(self.ceiling_bytes, self.peak_bytes, min(ceiling_bytes, self._limit_bytes))

@@ -3,6 +3,9 @@
 The runner does this, because the node's own processes may not see those of other users. Processes are added up by their name.
 A process belongs to Loggos if it, or one of its ancestors, has a name such as "loggos-runner", which includes other nodes that
 share the machine. The time of a process that ended between two readings is counted for the ancestor that has waited for it.
+
+The result lets Loggos name the cause when a machine is short of CPU, memory or I/O. The *runner* is the node's privileged
+process, which starts the users' *tasks*. A program outside Loggos is *foreign*. CPU time is counted in clock *ticks*.
 """
 
 from __future__ import annotations
@@ -19,9 +22,10 @@ from typing import Final, NamedTuple
 
 _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
-_FILE_BYTES_MAX: Final = 4_096  # the files that are read of a process have one page at most
+_FILE_BYTES_MAX: Final = 4_096  # Each file that is read from /proc/PID has at most one page.
 _KERNEL_THREAD: Final = 0x0020_0000  # PF_KTHREAD, among the flags of proc_pid_stat(5)
-_UNUSUAL: Final = re.compile(r"[^A-Za-z0-9 _.:+@/-]")  # a process chooses its name, which is shown in messages and commands
+# These characters are replaced, because a process chooses its own name, which is then shown in messages and commands.
+_UNUSUAL: Final = re.compile(r"[^A-Za-z0-9 _.:+@/-]")
 # The fields of proc_pid_stat(5), counted from the first one after the name.
 _PARENT: Final = 1
 _FLAGS: Final = 6
@@ -36,27 +40,29 @@ class Programs:
     Each map has at most one entry, by name: the largest program outside Loggos, or for I/O the largest of all programs.
     """
 
-    foreign_cores: float = 0.0  # including the programs that the runner cannot see, as from inside a container
-    foreign_bytes: int = 0  # without mapped files, but pages that forks share count several times
+    foreign_cores: float = 0.0  # the CPU of all foreign programs, including any that are invisible from inside a container
+    foreign_bytes: int = 0  # their memory without mapped files; pages that forks share count several times
     cores: dict[str, float] = field(default_factory=dict)
     memory_bytes: dict[str, float] = field(default_factory=dict)
     io_bytes_per_s: dict[str, float] = field(default_factory=dict)
-    is_io_foreign: bool = False
+    is_io_foreign: bool = False  # whether the program in `io_bytes_per_s` is foreign
 
 
 class _Process(NamedTuple):
     pid: int
-    started: bytes
+    started: bytes  # the start time, which distinguishes processes with the same pid
     parent: int
     name: str
-    is_own: bool  # by its own name, or as a thread of the kernel, which mostly works for the tasks
-    held_bytes: int
-    ticks: int  # including the children that it has waited for, like the next
+    is_own: bool  # It has a name of Loggos, or is a kernel thread. Those mostly work for the tasks, so they are not foreign.
+    held_bytes: int  # resident memory that is not shared; 0 if `is_own`
+    ticks: int  # This and `io_bytes` include the children that the process has waited for.
     io_bytes: int
-    stat: bytes  # the file that the rest is from
+    stat: bytes  # the content of /proc/PID/stat, which shows at the next reading whether anything has changed
 
 
 class _Reading(NamedTuple):
+    """All processes at one moment, by pid. `busy_ticks` is the CPU time of the whole machine."""
+
     at_s: float
     busy_ticks: int
     processes: dict[int, _Process]
@@ -71,7 +77,7 @@ class ProgramMeter:
         self._last: _Reading | None = None
 
     def read(self, *, with_io: bool, now_s: float | None = None) -> Programs | None:
-        """Return the use since the previous call, or None if there was none, or the system has no /proc."""
+        """Return the use since the previous call. Return None for the first call, or if the system has no /proc."""
         last = self._last
         try:
             now = self._read(time.monotonic() if now_s is None else now_s, with_io)
@@ -82,10 +88,11 @@ class ProgramMeter:
 
     def _read(self, now_s: float, with_io: bool) -> _Reading:
         user, nice, system = (self._proc / "stat").read_bytes().split(None, 4)[1:4]
+        # The stat file does not show I/O, so with I/O no process can be reused.
         known = self._last.processes if self._last is not None and not with_io else {}
         processes = {}
         for pid in map(int, filter(str.isdigit, os.listdir(self._proc))):
-            with suppress(IndexError):  # it has just ended
+            with suppress(IndexError):  # The process has just ended, so its files were empty.
                 processes[pid] = _read_process(f"{self._proc}/{pid}", known.get(pid), with_io)
         return _Reading(now_s, int(user) + int(nice) + int(system), processes, with_io)
 
@@ -103,8 +110,10 @@ def _read_small(path: str) -> bytes:
 
 
 def _read_process(directory: str, known: _Process | None, with_io: bool) -> _Process:
+    """Read a process from its directory in /proc. `known` is its previous reading. Raises IndexError if it has ended."""
     stat = _read_small(f"{directory}/stat")
-    if known is not None and known.stat == stat:  # most processes sleep; the file has their time and their resident memory
+    # Most processes sleep. An unchanged stat file means unchanged CPU time and memory.
+    if known is not None and known.stat == stat:
         return known
     head, _, after_name = stat.rpartition(b")")
     values = after_name.split()
@@ -133,7 +142,11 @@ def _lineage(process: _Process, processes: Mapping[int, _Process]) -> Iterator[_
 
 
 def _counted_before(last: _Reading, now: _Reading) -> tuple[Counter[int], Counter[int]]:
-    """Return the ticks and the bytes of I/O that the last reading had of each present process, and of its ended descendants."""
+    """Return, by the pid of each present process, the ticks and the bytes of I/O that the last reading has already counted.
+
+    The kernel adds an ended process's totals to its parent's. So they are credited to its nearest ancestor that still runs, or
+    they would count again as that ancestor's use.
+    """
     ticks: Counter[int] = Counter()
     io_bytes: Counter[int] = Counter()
     for process in last.processes.values():

@@ -2,6 +2,10 @@
 
 What a program writes while it starts, it also writes at its next start. So a file counts only if it has changed since the task
 became ready. An SQLite database counts whenever it was written, because it is there to be written again.
+
+A *task* is one replica of a service, and its *volumes* are its persistent directories. Loggos warns the user about such data
+after a deployment. The search runs in the *runner*, the process that starts tasks, in short steps so that its event loop stays
+responsive.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.processes import descendants
 from loggos.fleet.runner.trees import walk
 
-NAMED_MAX: Final = 100  # files of each kind
+NAMED_MAX: Final = 100  # the most databases, and the most other files, that a search returns
 STEP_MS: Final = 20  # the longest that one call searches, since that keeps the runner from its other work
 ABANDONED_MS: Final = 10_000  # After this time without a call, a search begins again.
 _SQLITE_HEADERS: Final = (b"SQLite format 3\0", b"\x37\x7f\x06\x82", b"\x37\x7f\x06\x83")  # of a database, and of its WAL
@@ -30,11 +34,11 @@ _TEMPORARY: Final = re.compile(r"(?i)(^|/)(tmp|temp|run)/|\.tmp$")
 
 @dataclass(frozen=True, slots=True)
 class Writer:
-    """A task whose files are searched. The times are this machine's, and `volumes` are the paths that the task knows them by."""
+    """A task whose files are searched. `started_ns` and `ready_ns` are Unix times on this machine's clock."""
 
-    home: Path
-    shim: int
-    volumes: Sequence[str]
+    home: Path  # the task's own directory on the node
+    shim: int  # the pid of the process that supervises the task, and is the ancestor of all its processes
+    volumes: Sequence[str]  # the paths of the volumes, as the task sees them
     started_ns: int
     ready_ns: int
 
@@ -72,6 +76,8 @@ class _Search:
 
     def _steps(self) -> Iterator[None]:
         home = self._writer.home
+        # These are the working directory, the temporary directory, and the layer with a container's changes to its image. Each
+        # has the prefix under which the task knows its files.
         for top, prefix in (home / "work", ""), (home / "tmp", "$TMPDIR/"), (home / "container/upper", "/"):
             for directory, name, status in walk(top):
                 if self._has_changed(status):
@@ -87,16 +93,19 @@ class _Search:
                 for link in Path(f"/proc/{process.pid}/fd").iterdir():
                     with suppress(OSError):
                         path, status = link.readlink(), link.stat()
+                        # A deleted file has no links.
                         is_elsewhere = status.st_nlink > 0 and not any(map(path.is_relative_to, known))
                         if is_elsewhere and self._has_changed(status) and _is_sqlite(str(link), None):
                             self._judge(str(path), status, is_sqlite=True)
                     yield
 
     def _has_changed(self, status: os.stat_result) -> bool:
+        """Return whether this is a regular file that is not empty, and was written since the task started."""
         return stat.S_ISREG(status.st_mode) and status.st_size > 0 and status.st_mtime_ns >= self._writer.started_ns
 
     def _judge(self, path: str, status: os.stat_result, is_sqlite: bool) -> None:
         """Record a changed file as a database or as other data, unless its path shows that it is neither."""
+        # The two endings are those of SQLite's auxiliary files.
         if _NOT_DATA.search(path) or path.endswith(("-shm", "-journal")):
             return
         is_temporary = path.startswith("$TMPDIR/") or _TEMPORARY.search(path)

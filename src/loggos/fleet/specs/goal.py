@@ -1,7 +1,8 @@
-"""A service's objective, with the defaults filled in.
+"""A service's objective (SLO): the rules for declaring one, and the `Goal` that results once the defaults are filled in.
 
-A request is *good* if it ends without a 5xx status or a broken response, and the response begins within `latency`. The
-objective holds while the share of good requests is at least `availability`.
+A request is *good* if it ends without a 5xx status or a broken response, and the response begins within `latency`. The objective
+holds while the share of good requests is at least `availability`. Its optional *probe* is a path that Loggos requests
+periodically as a test. A *route* is a host and path, or else a TCP port, that the reverse proxy forwards to the service.
 """
 
 from __future__ import annotations
@@ -16,10 +17,12 @@ from loggos.fleet.specs.workloads import Objective, WorkloadSpec
 from loggos.protocols.routes import Route, split_route
 
 DEFAULT_AVAILABILITY: Final = 0.99
-PLANNING_LATENCY_S: Final = 1.0  # without any bound, a queue that grows for ever would count as capacity
-AVAILABILITY_PPM_MIN: Final = 500_000
+# Capacity planning assumes this latency if the objective has none. Without a bound, an ever growing queue would count as
+# capacity.
+PLANNING_LATENCY_S: Final = 1.0
+AVAILABILITY_PPM_MIN: Final = 500_000  # 50 %, in parts per million
 LATENCY_MS_MAX: Final = 3_600_000
-_PROBE: Final = re.compile(r'/[!"$-~]{0,500}')
+_PROBE: Final = re.compile(r'/[!"$-~]{0,500}')  # a path in printable ASCII, without spaces or "#"
 
 
 class Goal(msgspec.Struct, frozen=True):
@@ -27,7 +30,7 @@ class Goal(msgspec.Struct, frozen=True):
 
     availability: float = DEFAULT_AVAILABILITY
     latency_s: float | None = None
-    is_default: bool = True
+    is_default: bool = True  # The service declares no objective.
 
     def __str__(self) -> str:
         within = f" within {self.latency_text}" if self.latency_s else ""
@@ -46,7 +49,7 @@ class Goal(msgspec.Struct, frozen=True):
 
 
 def goal_of(spec: WorkloadSpec) -> Goal:
-    """Return the objective that applies to a routed service."""
+    """Return the objective that applies to a routed service. In the specification, 0 stands for a value that is not set."""
     objective = spec.objective or Objective()
     return Goal(
         availability=objective.availability_ppm / 1e6 or DEFAULT_AVAILABILITY,
@@ -58,6 +61,7 @@ def goal_of(spec: WorkloadSpec) -> Goal:
 def probed_route(probe: str, routes: Sequence[str]) -> Route | None:
     """Return the HTTP route that serves the objective's probe, preferably one without a wildcard, or None."""
     path = probe.partition("?")[0]
+    # A route with a port is TCP. The added slashes make the prefix match only whole segments of the path.
     serving = [route for route in map(split_route, routes) if not route.port and f"{path}/".startswith(f"{route.path}/")]
     return min(serving, key=lambda route: route.is_wildcard, default=None)
 

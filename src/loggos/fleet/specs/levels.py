@@ -1,22 +1,26 @@
-"""The feature levels of the fleet's specifications. fleet_file/levels.py finds the one that each needs.
+"""The feature levels at which the settings of services and jobs became available.
 
-The reasons are in docs/decisions/state.md.
+A *feature level* is a cluster-wide version number, which rises only once all nodes run a release that knows the next level. A
+specification or command is rejected while the cluster is below the level that it needs, so that old and upgraded nodes apply the
+replicated log alike. Each constant is the level of the features in its comment. The reasons are in docs/decisions/state.md.
 """
 
 from typing import Final
 
-SPEC_LEVEL: Final = 6
+SPEC_LEVEL: Final = 6  # any field of a specification that is not in LEVEL_5_FIELDS
 CAPACITY_LEVEL: Final = 7  # objectives, autoscaling by them, and measurements
-RELEASES_LEVEL: Final = 7  # artifacts, commits, environments, maintenance pages and the right to deploy
-PUBLIC_BUCKETS_LEVEL: Final = 7
-FULL_DISK_LEVEL: Final = 8  # a session on a database starts on a node that is short of disk space
+# stored builds, commits in releases, environments such as staging, maintenance pages, the permission to deploy
+RELEASES_LEVEL: Final = 7
+PUBLIC_BUCKETS_LEVEL: Final = 7  # key prefixes of an S3 bucket that anyone can read
+FULL_DISK_LEVEL: Final = 8  # starting an interactive session on a database although its node is short of disk space
 OVERLOAD_LEVEL: Final = 8  # a service's settings for the proxy's queue and for its buffer of responses
-PASSWORD_LEVEL: Final = 8  # a service's password
-ENTRANCE_LEVEL: Final = 8  # DNS records, the nodes' public addresses, the proxy's stop delay, and a singleton that follows it
+PASSWORD_LEVEL: Final = 8  # a password that the proxy demands from a service's visitors
+# DNS records, the nodes' public addresses, the proxy's stop delay, and a single-replica service that runs where the proxy serves.
+ENTRANCE_LEVEL: Final = 8
 BACKLOG_LEVEL: Final = 8  # autoscaling by the length of job queues
 
-# The names of the fields that nodes of level 5 know, by the field that holds their record ("" for the specification itself).
-# Any other field needs at least SPEC_LEVEL.
+# The fields that nodes of level 5 know, as names separated by white space. The key "" has those of the specification itself,
+# and every other key has those of the nested record in the field of that name.
 LEVEL_5_FIELDS: Final = {
     "": """name kind command resources timing count is_exclusive is_on_every_node code image environment secrets roles may_submit
         port needs_port ready routes policy autoscale queue priority is_gang constraints tolerates spread cron zone retries

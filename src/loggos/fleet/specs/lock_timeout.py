@@ -1,4 +1,8 @@
-"""The key `release_lock_timeout`, which a specification holds as part of the variable PGOPTIONS (docs/decisions/databases.md)."""
+"""Implements the setting `release_lock_timeout`, which limits how long a migration waits for a lock in PostgreSQL.
+
+While a migration waits for a lock, the application's queries queue behind it. The setting has no field of its own. It is stored
+in the variable PGOPTIONS of the command that runs before a release (docs/decisions/databases.md).
+"""
 
 from __future__ import annotations
 
@@ -11,10 +15,10 @@ from loggos.fleet.specs.workloads import WorkloadSpec
 
 KEY: Final = "release_lock_timeout"
 VARIABLE: Final = "PGOPTIONS"
-SUGGESTED: Final = "5s"  # queries may queue for this long, which is below the usual timeouts of requests
-SETTING_MS_MAX: Final = 2**31 - 1  # PostgreSQL's
+SUGGESTED: Final = "5s"  # the value that advice suggests; queries may queue for this long, which is below usual request timeouts
+SETTING_MS_MAX: Final = 2**31 - 1  # the largest lock_timeout that PostgreSQL accepts
 _EXPIRED: Final = "canceling statement due to lock timeout"  # PostgreSQL's message, which all drivers pass on
-_SETTING: Final = re.compile(r"lock[_-]timeout=0*[1-9]")
+_SETTING: Final = re.compile(r"lock[_-]timeout=0*[1-9]")  # matches a timeout other than 0, which would mean no limit
 
 
 def with_lock_timeout(spec: WorkloadSpec, timeout_ms: int) -> WorkloadSpec:

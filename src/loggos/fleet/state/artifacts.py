@@ -5,6 +5,11 @@ that makes its file, and is final once it has a digest. A revision is *bound* to
 then on starts from nothing else. A promoted specification *pins* the files with which it ran in its source application.
 
 A release has no separate build step, because such a step could not cover a platform that joins later.
+
+A *workload* is a service or batch job, a *revision* is one version of its specification, and a *task* is one replica of it. A
+*release* is one deployment of an application, with a revision of each *member* workload. To *promote* a release is to deploy it
+to another application, such as from staging to production. A *rollout* starts a service's replicas, and a *run* executes a batch
+job.
 """
 
 from __future__ import annotations
@@ -24,9 +29,10 @@ if TYPE_CHECKING:
     from loggos.fleet.state.applications import AppRelease
     from loggos.fleet.state.tables import FleetTables
 
-FAILURE_MS: Final = 5 * 60_000  # for how long a rollout or a run does not repeat a build that has failed
+FAILURE_MS: Final = 5 * 60_000  # For this long, a rollout or a run does not repeat a build that has failed during it.
 
-Binding = tuple[str, int, int]  # a revision's workload, number and time; a removed workload's numbers are used again
+# A revision's workload, number and creation time. The time is needed because a removed workload's numbers are used again.
+Binding = tuple[str, int, int]
 
 
 class Artifact(Record, frozen=True):
@@ -34,16 +40,16 @@ class Artifact(Record, frozen=True):
 
     owner: str  # an application, or a database
     kind: str  # BUILD or ENVIRONMENT
-    inputs: str  # a digest
+    inputs: str  # a digest of everything that determines the result
     platform: str
     bindings: tuple[Binding, ...] = ()
-    variables: tuple[str, ...] = ()  # the names of those among the inputs
-    task: int = 0  # that has the claim, or had it last; 0 for one that a specification has pinned
-    workload: str = ""  # of that task
-    sha256: str = ""
+    variables: tuple[str, ...] = ()  # the names of the environment variables among the inputs
+    task: int = 0  # the task that has the claim or had it last; 0 if the row comes from a pin
+    workload: str = ""  # that task's workload
+    sha256: str = ""  # the digest of the file, once it exists
     failure: str = ""
-    index: int = 0  # of the claim, or of the failure
-    wall_ms: int = 0
+    index: int = 0  # the log index of the claim, or of the failure
+    wall_ms: int = 0  # the Unix time of the same event
 
     @property
     def key(self) -> tuple[str, str, str, str]:
@@ -55,7 +61,7 @@ class ClaimArtifact(Command, frozen=True, tag=120):
     """Binds a task's revision to a row, and gives the task the claim unless the row has a file, a maker or a recent failure."""
 
     node: int
-    epoch: int
+    epoch: int  # identifies the node's agent process, so that a replaced agent's command is rejected
     task: int
     kind: str
     inputs: str
@@ -78,7 +84,11 @@ class PublishArtifact(Command, frozen=True, tag=121):
 
 
 def owner_of(spec: WorkloadSpec) -> str:
-    """Return whose artifacts a workload uses. No application's name has a slash, and a database has an account of its own."""
+    """Return the owner of a workload's artifacts: its application, or "database/NAME" for a database, which has no `code`.
+
+    A database runs under a separate account, so it shares no files with its application. No application's name has a slash, so
+    the two forms cannot clash.
+    """
     return spec.application if spec.code else f"database/{spec.acts_as}"
 
 
@@ -124,14 +134,14 @@ def needed_artifacts(tables: FleetTables) -> set[str]:
 
 
 def is_being_made(tables: FleetTables, row: Artifact) -> bool:
-    """Return whether the task with the claim may still publish a file."""
+    """Return whether the task with the claim may still publish a file: it has yet to start, and its node's agent is alive."""
     task = tables.tasks.get(row.task)
     is_open = not (row.sha256 or row.failure)
     return is_open and task is not None and task.state is TaskState.PLACED and not tables.is_unattended(task)
 
 
 def failure_holds(tables: FleetTables, row: Artifact, task: Task, wall_ms: int) -> bool:
-    """Return whether a build has failed during a task's own rollout or run, and so is not repeated for it."""
+    """Return whether a build has failed recently, during a task's own rollout or run, and so is not repeated for that task."""
     run = tables.runs.get(task.run)
     # Whether the run, or else the rollout, began before the failure.
     began_before = run.began_wall_ms < row.wall_ms if run else tables.workloads[task.workload].rollout_index < row.index
@@ -145,7 +155,11 @@ def has_failed_build(tables: FleetTables, task: Task, wall_ms: int) -> bool:
 
 
 def with_last_rebuild(tables: FleetTables, spec: WorkloadSpec) -> WorkloadSpec:
-    """Return an applied specification that does not go back to a build which a user has replaced with `--rebuild`."""
+    """Return `spec` with the `rebuild` stamp of the latest release that has the same source archive and such a stamp.
+
+    `--rebuild` sets that stamp to force another build. Without it, deploying the same source again would return to the replaced
+    build.
+    """
     code = spec.code
     if code is None or code.rebuild or code.pinned or not (spec.build and spec.application):
         return spec
@@ -156,9 +170,10 @@ def with_last_rebuild(tables: FleetTables, spec: WorkloadSpec) -> WorkloadSpec:
 
 
 def pinned_code(tables: FleetTables, release: AppRelease, workload: str) -> Code | None:
-    """Return the code of a release's member, with which any application starts from the files that this one started from.
+    """Return the code of a release's member with its artifacts pinned, for a promotion, or None if the member has no code.
 
-    A member that has never run, such as a schedule, gets those of another member with the same code and build command.
+    A member that has never run, such as a scheduled job, gets the artifacts of another member with the same code and build
+    command.
     """
     revision = tables.revisions[workload, dict(release.members)[workload]]
     code = revision.spec.code

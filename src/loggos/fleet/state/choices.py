@@ -1,4 +1,12 @@
-"""The rows and commands of an operator's choices, and of an application's own pages. They need RELEASES_LEVEL."""
+"""The replicated state's rows and commands for an operator's manual choices, and for an application's custom pages.
+
+An *application* is a group of *workloads*, which are services and batch jobs, and a *release* is one deployment of it. A *choice*
+is an operator's stopping or scaling of one workload, which is recorded so that later releases can respect it. The *pages* are
+what the reverse proxy shows to visitors in maintenance mode or after an error.
+
+The commands are accepted only once all nodes run a version that knows them (the feature level RELEASES_LEVEL). A command's `tag`
+identifies its type in the log.
+"""
 
 from __future__ import annotations
 
@@ -7,19 +15,22 @@ from typing import Final
 from loggos.base.state_machine import Command
 from loggos.base.table import Record
 
-PAGE_BYTES_MAX: Final = 64 << 10
-ALL_PAGES_BYTES_MAX: Final = 8 << 20  # of all kept releases; every listing for a proxy has those that are served
+PAGE_BYTES_MAX: Final = 64 << 10  # for one page
+# The limit for the pages of all stored releases together. The pages in use are sent to the proxies with every list of services.
+ALL_PAGES_BYTES_MAX: Final = 8 << 20
 
 
 class Choice(Record, frozen=True):
-    """A user has stopped a workload of an application by name, or else has scaled it to `replicas`."""
+    """Records that `user` has stopped a workload by name (`is_stop`), or else has scaled it to `replicas`."""
 
     workload: str
     is_stop: bool
     user: str = ""
     wall_ms: int = 0
     replicas: int = 0
-    is_overridden: bool = False  # by a release that is not done. If that is reverted, the count returns
+    # A release that is still rolling out has replaced the chosen count. The row is kept so that the count returns if that release
+    # is reverted.
+    is_overridden: bool = False
 
 
 class Maintenance(Record, frozen=True):
@@ -37,21 +48,24 @@ class Pages(Record, frozen=True):
 
 
 class Page(Record, frozen=True):
-    """The text of a page, which is kept while a release has its digest."""
+    """The text of a page, stored under its digest. It is kept while any release refers to that digest."""
 
     digest: str
     text: str
 
 
 class StartApplication(Command, frozen=True, tag=140):
-    """Starts a stopped application's databases, and returns the number of a release that starts its last good one."""
+    """Starts a stopped application: its databases, and a release that repeats the last successful one.
+
+    Returns that release's number.
+    """
 
     name: str
     user: str = ""
 
 
 class Resume(Command, frozen=True, tag=141):
-    """Undoes the stop of one workload of an application. It starts no run."""
+    """Undoes the stop of one workload of an application. For a batch job, this does not itself start an execution."""
 
     name: str
     user: str = ""

@@ -1,4 +1,9 @@
-"""How much more load a service can take. Every command, page and plan shows this one result."""
+"""A service's *headroom*: how much more load its replicas can take than they get at a busy time.
+
+Every command, web page and capacity plan shows this one result. Loads are in requests per second. The *capacity* is the highest
+load at which the service still meets its *objective* for latency and availability. It is measured by a load test, or estimated
+from the recorded history.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +13,8 @@ from typing import Final, Literal
 
 import msgspec
 
-PLANNED_SHARE: Final = 0.9  # of the capacity; the rest covers the error of a measurement
+PLANNED_SHARE: Final = 0.9  # Plans use this share of the capacity. The rest covers the error of a measurement.
+# The bottlenecks of a replica, each with the words that follow "limited by".
 LIMITS: Final = {
     "cpu": "the CPU that a replica can use",
     "cpu_limit": "its `cpu_limit`",
@@ -23,16 +29,18 @@ class Headroom(msgspec.Struct, frozen=True, kw_only=True):
     service: str
     basis: Literal["measured", "estimated", "unknown"]
     replicas: int
-    load_per_s: float = 0.0  # of a saturated service, this may be less than its visitors want
-    replica_per_s: float | None = None  # None if the basis is unknown
-    is_lower_bound: bool = False  # a replica takes at least that much
-    is_saturated: bool = False
-    limit: str = ""  # as in `Measurement`
-    shared: str = ""
-    shared_per_s: float | None = None  # the load to which `shared` limits it, however many replicas there are
+    load_per_s: float = 0.0  # the load at a busy time; if the service is saturated, its visitors may want more
+    replica_per_s: float | None = None  # the capacity of one replica, or None if the basis is unknown
+    is_lower_bound: bool = False  # The true capacity of a replica may be higher than `replica_per_s`.
+    is_saturated: bool = False  # The load has reached the capacity.
+    limit: str = ""  # a replica's bottleneck: a key of LIMITS, "shared", or "" if it is unknown
+    shared: str = ""  # the backend that all replicas use and that saturates first, such as a database, or ""
+    shared_per_s: float | None = None  # the load at which that backend saturates, however many replicas there are
     evidence: str = ""  # sentences that say where the figures come from, or why there are none
     is_outdated: bool = False  # it was measured on other code or resources
-    reserve_per_s: float = 0.0  # what a lone replica leaves unused to absorb bursts, if the balancer lets replicas share that
+    # The rate that a single replica must leave unused to absorb bursts. It is 0 unless the load balancer lets replicas pool that
+    # reserve.
+    reserve_per_s: float = 0.0
     held_per_s: float | None = None  # the most that all replicas together have served within the objective; None if not known
 
     @property
@@ -60,7 +68,7 @@ class Headroom(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def limit_words(self) -> str:
-        """What binds first, in words that can follow "limited by", or ""."""
+        """The first bottleneck, in words that can follow "limited by", or "" if it is unknown."""
         if self.shared_per_s is not None and self.capacity_per_s == self.shared_per_s:
             return self.shared or "something that its replicas share"
         return LIMITS.get(self.limit, "")
@@ -72,6 +80,8 @@ class Headroom(msgspec.Struct, frozen=True, kw_only=True):
         """
         if self.replica_per_s is None:
             return None
+        # `replica_per_s` has one reserve subtracted for each replica, but n replicas need only sqrt(n). The difference is added
+        # back.
         shared_reserve_per_s = (replicas - sqrt(replicas)) * self.reserve_per_s
         return min(replicas * self.replica_per_s + shared_reserve_per_s, self.shared_per_s or inf)
 
@@ -79,8 +89,10 @@ class Headroom(msgspec.Struct, frozen=True, kw_only=True):
         """Return the replicas to run at a load, with a tenth to spare, or None if that is unknown, or no number is enough."""
         if not self.replica_per_s or (self.shared_per_s is not None and load_per_s > self.shared_per_s):
             return None
+        # Rounding keeps an error of floating point from adding a replica.
         wanted = min(round(load_per_s / PLANNED_SHARE, 6), self.shared_per_s or inf)
         counts = range(1, ceil(wanted / self.replica_per_s) + 1)
+        # the smallest count whose capacity reaches `wanted`
         return 1 + bisect_left(counts, wanted, key=lambda count: self.capacity_of(count) or 0.0)
 
     def summary(self) -> str:
@@ -99,7 +111,7 @@ class Headroom(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def figure(value: float) -> str:
-    """Return a number with two digits, or a larger one as an integer."""
+    """Format a number with two significant digits, or as an integer if it rounds to 10 or more."""
     return f"{value:,.0f}" if value >= 9.95 else f"{value:.2g}"
 
 

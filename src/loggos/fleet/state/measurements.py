@@ -1,4 +1,8 @@
-"""Running measurements and their results, as they are stored on the log. Rates are in thousandths of a request a second."""
+"""The replicated state's rows for *measurements*, which are load tests that find out how many requests one replica can take.
+
+A result holds for one *revision*, which is one version of a service's specification. A load counts only while the service meets
+its *objective* for latency and availability. Fields that end in `_milli` are in thousandths of a request per second.
+"""
 
 from __future__ import annotations
 
@@ -8,20 +12,20 @@ from loggos.base.table import Record
 class Measurement(Record, frozen=True):
     """The load that one replica of a revision took within its objective.
 
-    `limit` says what bound it: "cpu", "cpu_limit", "node" (the machine's CPU), "waiting" (its workers, a lock or a pool),
+    `limit` names the bottleneck: "cpu", "cpu_limit", "node" (the machine's CPU), "waiting" (its workers, a lock or a pool),
     "shared" (a service that it `uses`), or "" if that is unknown.
     """
 
     service: str
     revision: int
-    wall_ms: int
-    is_live: bool  # with visitors' requests, and not with GETs of `paths`
+    wall_ms: int  # the Unix time at which the measurement ended
+    is_live: bool  # True if the load was real visitors' requests, and False if it was generated GET requests for `paths`
     requests_milli: int
     is_lower_bound: bool = False  # the objective still held at the highest load that could be tried
     limit: str = ""
-    cpu_us: int = 0  # of the replica, for each request
-    shared: str = ""  # the used service that saturates first, or "" if none was seen to grow with the load
-    shared_milli: int = 0  # the load of all replicas together at which it does
+    cpu_us: int = 0  # the replica's CPU time for each request
+    shared: str = ""  # the backend, such as a database, that would saturate first, or "" if none was seen to grow with the load
+    shared_milli: int = 0  # the load of all replicas together at which that backend saturates
     paths: tuple[str, ...] = ()
 
     @property
@@ -31,12 +35,12 @@ class Measurement(Record, frozen=True):
 
 
 class Measuring(Record, frozen=True):
-    """A measurement that is running. It ends, and its `spares` are stopped, at the latest when its agent is fenced."""
+    """A measurement that is running. If the agent process that runs it dies, the cluster ends it and stops its `spares`."""
 
     service: str
     id: str
     revision: int
-    node: int
-    epoch: int
+    node: int  # the node whose agent runs the measurement
+    epoch: int  # the log index at which that agent registered, which distinguishes it from a successor
     user: str = ""
-    spares: tuple[str, ...] = ()  # the temporary tasks that are copies of a replica without visitors
+    spares: tuple[str, ...] = ()  # the names of the temporary replicas that were started for the test, and get no visitors

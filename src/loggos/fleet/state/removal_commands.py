@@ -5,6 +5,10 @@
 3. Once the live nodes have reported, the scheduling agent deletes the volumes and what the other services store.
 
 The row is dropped with the last report. After step 3 the name can be used again, even if a node is still down.
+
+An *application* is a group of services and batch jobs. The *controller* is the logic on the cluster's leader. Each node has an
+*agent* process, and the *scheduling agent* is the one that does the cluster-wide work. A *volume* is a replica's persistent
+directory.
 """
 
 from __future__ import annotations
@@ -22,23 +26,26 @@ if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
     from loggos.fleet.state.tables import FleetTables
 
-SHARED: Final = 0  # in place of a node: step 3
+SHARED: Final = 0  # stands for step 3 where a node's id is expected
 
 
 class Destruction(Record, frozen=True):
     """An application that is being destroyed."""
 
     name: str
-    term: int  # the index at which that began
-    pending: tuple[int, ...]  # SHARED and the nodes, until each is done
-    hosts: tuple[str, ...] = ()  # of its routes
+    term: int  # the log index at which the destruction began, which identifies it
+    pending: tuple[int, ...]  # the steps that are not done: SHARED, and the id of each node
+    hosts: tuple[str, ...] = ()  # the host names at which the reverse proxy served the application
     user: str = ""
-    failure: str = ""  # of the last step that was reported
-    began_ms: int = 0  # in cluster time
+    failure: str = ""  # the error of the last step that was reported, or ""
+    began_ms: int = 0  # on the cluster's replicated monotonic clock
 
 
 class DestroyApplication(Command, frozen=True, tag=150):
-    """Begins a destruction, also of what a removed application has left. Unless `term` is None, it must be the application's."""
+    """Begins a destruction. It also works on the data that an already removed application has left.
+
+    With a `term`, the command is rejected unless that is the log index of the application's last change.
+    """
 
     name: str
     user: str = ""
@@ -46,7 +53,7 @@ class DestroyApplication(Command, frozen=True, tag=150):
 
 
 class ReportDestruction(Command, frozen=True, tag=151):
-    """An agent has checked that the part of `node` is gone, or says why it is not."""
+    """Reports that the step of `node`, or SHARED, is done, or else its `failure`. `term` is that of the `Destruction`."""
 
     name: str
     term: int
@@ -55,17 +62,23 @@ class ReportDestruction(Command, frozen=True, tag=151):
 
 
 class RevertKeepingSecrets(RevertApplication, frozen=True, tag=152):
-    """The revert of a user who may remove no secret. As after a failed release, only the replicas get the earlier values."""
+    """Reverts an application to an earlier release, for a user who lacks the permission to remove secrets.
+
+    The current values of the secrets stay. Only the replicas get the earlier values, as they do after a failed release.
+    """
 
 
 def seeded_databases(tables: FleetTables, application: str) -> list[str]:
-    """Return the databases that an application has or had. The seed of their passwords stays when they are removed."""
+    """Return the databases that an application has or had.
+
+    They are found by their *seeds*, the secrets from which their passwords are derived, which stay when a database is removed.
+    """
     start = SEED_PREFIX + prefix_of(application)
     return sorted({each.name.removeprefix(SEED_PREFIX) for each in tables.secrets if each.name.startswith(start)})
 
 
 def has_data(tables: FleetTables, application: str) -> bool:
-    """Return whether there are volumes, or may be a database's archive, under an application's name."""
+    """Return whether there are volumes under an application's name, or a database that may have left its backups."""
     return tables.has_volumes(prefix_of(application)) or bool(seeded_databases(tables, application))
 
 

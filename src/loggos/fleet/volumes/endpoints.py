@@ -1,4 +1,9 @@
-"""The endpoints `volume.*`. api.py serves the first two, and deployment/workloads/volume_copies.py the others."""
+"""Declares the API endpoints that list, remove, back up and restore volumes.
+
+A *volume* is a persistent directory of one replica of a service. Its *label* is SERVICE/REPLICA/VOLUME. When a volume is removed
+or restored, the replica gets a *successor* with the same label and another id. An `Endpoint` has a name, the permission that a
+caller needs, the types of request and reply, and the feature level (a cluster-wide version) that added it.
+"""
 
 from __future__ import annotations
 
@@ -13,15 +18,15 @@ from loggos.protocols.api.rights import FleetRight
 class ListVolumes(Arguments, frozen=True):
     """Asks for the volumes of an application, or of SERVICE[/REPLICA[/VOLUME]], and of one node. Both default to all."""
 
-    target: str = ""
-    node: int = 0
+    target: str = ""  # the name of an application, or SERVICE[/REPLICA[/VOLUME]]; "" for all
+    node: int = 0  # 0 for all
 
 
 class RemoveVolumes(Arguments, frozen=True):
     """Names volumes by id, so that a repeated call cannot delete their successors. A dry run only checks the call."""
 
     ids: tuple[int, ...]
-    starts_empty: bool = False
+    starts_empty: bool = False  # allows removing a volume that is in use, whose replica then starts without its data
     is_dry_run: bool = False
 
 
@@ -40,7 +45,7 @@ class RestoreVolumes(Arguments, frozen=True):
 
 VOLUME_LIST: Final = Endpoint("volume.list", FleetRight.VIEW, ListVolumes, VolumeListing, level=6)
 VOLUME_REMOVE: Final = Endpoint("volume.remove", FleetRight.SUBMIT, RemoveVolumes, NoneType, level=6)
-# A backup calls this first, to have the volumes of a service copied into Loggos files.
+# A backup calls this first, to have the volumes of a service copied into Loggos's distributed file system.
 VOLUME_COPY: Final = Endpoint("volume.copy", FleetRight.SUBMIT, OfService, NoneType, level=6)
-# The call replaces volumes by those copies. The reply has the time of each copy, in ms on the wall clock, by the volume's label.
+# This replaces volumes by those copies. The reply has the Unix time of each copy in ms, by the volume's label.
 VOLUME_RESTORE: Final = Endpoint("volume.restore", FleetRight.SUBMIT, RestoreVolumes, dict[str, int], level=6)

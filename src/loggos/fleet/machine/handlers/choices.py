@@ -1,4 +1,13 @@
-"""The handlers that start what was stopped and set maintenance mode, and the steps that store an application's pages."""
+"""The state machine's handlers that start a stopped application or workload, set maintenance mode, and store custom pages.
+
+A *workload* is a service or batch job, and a *revision* is one version of its specification. An *application* is a group of
+workloads, and a *release* is one deployment of it, with a revision of each *member* workload. The *good* release is the last one
+that succeeded. A *choice* is an operator's decision to stop or scale one workload. The *pages* are what the reverse proxy shows
+to visitors during maintenance or after an error.
+
+Each handler gets its command's log `index` and `stamps` (the leader's clocks and the feature level). The `checked_` methods
+change nothing, so they can also serve a dry run.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +39,7 @@ from loggos.fleet.state.table_rows import Revision, Workload
 
 
 def _require_level(stamps: Stamps) -> None:
+    """Reject a command until the feature level shows that all nodes run a version of Loggos that knows these commands."""
     if stamps.level < RELEASES_LEVEL:
         raise CommandRejectedError(f"this needs feature level {RELEASES_LEVEL}: upgrade all nodes")
 
@@ -39,9 +49,13 @@ def _texts_of(pages: Pages | None) -> list[str]:
 
 
 class ChoiceHandlers(ReleaseHandlers):
-    """A start is a release, so it waits for the databases, and its failure is reported like that of any other."""
+    """Starts an application by creating a release, so the start waits for the databases, and can fail like any other release."""
 
     def _start_application(self, command: StartApplication, index: Index, stamps: Stamps) -> int:
+        """Start a stopped application's databases, and add a release that repeats the good one with the current secrets.
+
+        Returns the number of that release, or 0 if the application is not stopped.
+        """
         _require_level(stamps)
         name = command.name
         if not self._require_application(name).is_stopped:
@@ -56,6 +70,7 @@ class ChoiceHandlers(ReleaseHandlers):
         if names:
             reason += f", with the changed secrets {names}"
         members = self._stored_members(((revision.spec, revision.user) for revision in revisions), stamps, good.commit)
+        # The number 0 is a placeholder, which `_add_release` replaces.
         draft = AppRelease(name, 0, members, reason, command.user, starts=good.number, commit=good.commit, pages=good.pages)
         return self._add_release(replace(draft, commands_since=good.commands_since), index, stamps)
 
@@ -77,14 +92,19 @@ class ChoiceHandlers(ReleaseHandlers):
         return revisions
 
     def _changed_secrets(self, revision: Revision) -> set[SecretRef]:
+        """Return the secrets whose versions differ between `revision` and the stored revision with the same number."""
         return set(revision.spec.secrets) ^ set(self.revisions[revision.workload, revision.number].spec.secrets)
 
     def databases_to_start(self, name: str) -> list[Workload]:
-        """Return the databases that were stopped with an application. They belong to no release."""
+        """Return the databases that were stopped together with an application. They belong to no release.
+
+        A database about which an operator has made a choice, by stopping it by name, stays stopped.
+        """
         stopped = (row for row in self.workloads_of(name) if row.is_stopped and not row.is_removed)
         return [row for row in stopped if is_database(self.spec_of(row)) and not choices_of(self, row)]
 
     def _resume(self, command: Resume, index: Index, stamps: Stamps) -> int:
+        """Start one workload if it is stopped, and return the number of its revision."""
         _require_level(stamps)
         workload = self._require_workload(command.name)
         if workload.is_stopped:
@@ -98,23 +118,26 @@ class ChoiceHandlers(ReleaseHandlers):
         application = self.applications.get(spec.application)
         if application is None or workload.is_removed or spec.is_temporary or is_release_command(spec):
             raise CommandRejectedError(f"{name} cannot be started again: apply its fleet file")
-        if is_database(spec):  # a repair may need it while the application is stopped
+        if is_database(spec):  # A database may start while its application is stopped, because a repair may need it.
             return self.revisions[name, workload.revision]
         if application.is_stopped:
             raise CommandRejectedError(f"{application.name} is stopped: run `loggos fleet start {application.name}` first")
-        if application.current < application.resumed_by:
+        if application.current < application.resumed_by:  # The release that starts the application has not begun to roll out.
             raise CommandRejectedError(f"{application.name} is starting: wait for release {application.pending}")
-        release = intended_release(self, replace(application, pending=0))
+        release = intended_release(self, replace(application, pending=0))  # the release that should run, ignoring a pending one
         number = dict(release.members if release else ()).get(name)
         if number is None:
             raise CommandRejectedError(f"the release that {application.name} runs has no {name}: apply a fleet file that has it")
+        # The workload keeps its own revision if that equals the release's.
         revision = self.revisions[name, self._equivalent_revision(name, number)]
         self._check_routes([revision.spec])
         return revision
 
     def _start_workload(self, workload: Workload, number: int, user: str, index: Index, stamps: Stamps) -> None:
+        """Begin to roll out the revision `number` of a stopped workload, and record that in its history."""
         workload = self._resumed(self._moved_to(workload, number, index, stamps), stamps)
-        # After a failure it must not return to the code of another release (F12).
+        # A failed rollout returns to the `stable` revision. That may be another release's code, so it is cleared, except for
+        # databases.
         is_stable_outdated = workload.stable != number and not is_database(self.spec_of(workload))
         self.workloads.put(replace(workload, stable=0) if is_stable_outdated else workload)
         self._record(workload.name, stamps, f"started revision {number}", user)
@@ -137,6 +160,10 @@ class ChoiceHandlers(ReleaseHandlers):
         return page_digests(pages)
 
     def _set_maintenance(self, command: SetMaintenance, index: Index, stamps: Stamps) -> int:
+        """Turn maintenance mode on or off.
+
+        In this mode the proxy answers the application's HTTP routes with its maintenance page.
+        """
         _require_level(stamps)
         application = self._require_application(command.name)
         if command.is_on and not any(spec.application == application.name and has_http_route(spec) for spec, _ in claims(self)):

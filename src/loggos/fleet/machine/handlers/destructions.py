@@ -1,7 +1,11 @@
-"""The handlers that begin and end the destruction of an application. state/removal_commands.py describes its steps.
+"""The state machine's handlers that begin and end a *destruction*, which deletes all that the cluster stores of an application.
 
-A destruction's row lists the steps that are `pending`: one for each node, and SHARED for the data that belongs to no single node.
-Agents report each step, and the row is dropped after the last.
+An *application* is a group of services and batch jobs (*workloads*). Their names, and those of its secrets, begin with the
+application's name and a dot, which is called their *scope*.
+
+A destruction's row lists the steps that are `pending`: one for each node, which deletes its logs and caches, and SHARED for the
+data that belongs to no single node, such as volumes and secrets. Each node's agent process reports its step, and the row is
+dropped after the last report. Handlers get the command's log `index` and `stamps` (the leader's clocks and the feature level).
 """
 
 from __future__ import annotations
@@ -30,11 +34,11 @@ from loggos.fleet.state.removal_commands import (
     seeded_databases,
 )
 
-DESTRUCTIONS_MAX: Final = 10 * APPLICATIONS_MAX  # their rows pile up while a node is down
+DESTRUCTIONS_MAX: Final = 10 * APPLICATIONS_MAX  # This limit is generous, because rows pile up while a node is down.
 
 
 class DestructionHandlers(ApplicationHandlers):
-    """Nothing is stored under an application's name while the agents delete by that name."""
+    """Handles destructions. Meanwhile it rejects workloads and secrets under that name, because the agents delete by name."""
 
     def is_being_destroyed(self, application: str) -> bool:
         """Return whether a destruction's SHARED step is pending. After that, it waits only for nodes that were down."""
@@ -42,15 +46,16 @@ class DestructionHandlers(ApplicationHandlers):
         return row is not None and SHARED in row.pending
 
     def _destroy_application(self, command: DestroyApplication, index: Index, stamps: Stamps) -> int:
+        """Stop and remove the application, and add the destruction's row. A repeated command changes nothing."""
         name = command.name
-        if stamps.level < RELEASES_LEVEL:
+        if stamps.level < RELEASES_LEVEL:  # Some node runs a version of Loggos that does not know this command.
             raise CommandRejectedError(f"this needs feature level {RELEASES_LEVEL}: upgrade all nodes")
         if self.is_being_destroyed(name):
             return 0
         self.check_destruction(command)
         hosts = hosts_of(revision.spec for revision in self.revisions if revision.spec.application == name)
         if name in self.applications:
-            self._stop_application(StopApplication(name, True, command.user), index, stamps)
+            self._stop_application(StopApplication(name, True, command.user), index, stamps)  # True also removes it.
         pending = (SHARED, *sorted(self.nodes.keys()))
         row = Destruction(name, int(index), pending, tuple(sorted(hosts)), clipped(command.user), began_ms=stamps.cluster_ms)
         self.destructions.put(row)
@@ -61,16 +66,20 @@ class DestructionHandlers(ApplicationHandlers):
         name = command.name
         if not is_name(name) or "." in name:
             raise CommandRejectedError(f"{clipped(name)!r} is not the name of an application: `loggos fleet apps` lists them")
-        if command.term is not None:
+        if command.term is not None:  # The application must not have changed since the log index `term`.
             self._require_application(name, command.term)
         for other in self.workloads_by_scope.of(name):
             if not self.spec_of(self.workloads[other]).application:
                 raise CommandRejectedError(f"{other} belongs to no application: remove it with `loggos fleet stop --remove`")
-        self._require_unreceived(self.secrets_of(name))
+        self._require_unreceived(self.secrets_of(name))  # No workload outside the application may still need one of its secrets.
         if name not in self.destructions and len(self.destructions) >= DESTRUCTIONS_MAX:
             raise CommandRejectedError(f"{DESTRUCTIONS_MAX} removals are waiting for nodes that are down: start or remove those")
 
     def _report_destruction(self, command: ReportDestruction, index: Index, stamps: Stamps) -> int:
+        """Record that a step has failed or is done.
+
+        `term`, the log index at which a destruction began, identifies the destruction.
+        """
         row = self.destructions.get(command.name)
         if row is None or row.term != command.term or command.node not in row.pending:
             raise CommandRejectedError(f"this step of the removal of {clipped(command.name)} is not due")
@@ -86,7 +95,11 @@ class DestructionHandlers(ApplicationHandlers):
         return 0
 
     def _drop_remains(self, name: str) -> None:
-        """Drop an application's secrets, rotations and owners. Raises CommandRejectedError if it has workloads or volumes."""
+        """Drop the last rows of an application. Raises CommandRejectedError if it still has workloads or volumes.
+
+        These are its secrets, the *seeds* from which its databases' passwords are derived, the records of their password
+        rotations, and the *owners*, which say which project has deployed it.
+        """
         if name in self.applications or self.workloads_by_scope.count(name) or self.has_volumes(prefix_of(name)):
             raise CommandRejectedError(f"{name} still has workloads or volumes")
         for database in seeded_databases(self, name):
@@ -99,12 +112,16 @@ class DestructionHandlers(ApplicationHandlers):
                 table.drop(owned)
 
     def checked_specs(self, command: Apply, released: str = "") -> list[WorkloadSpec]:
-        """Return the specifications as they would be stored, unless they name what is being destroyed."""
+        """Return the specifications as they would be stored.
+
+        Reject them if they belong to an application that is being destroyed.
+        """
         for spec in command.specs:
             self._refuse_destroyed([spec.name, *(secret.name for secret in spec.secrets)])
         return super().checked_specs(command, released)
 
     def _check_values(self, values: Mapping[str, bytes], stamps: Stamps) -> None:
+        """Extend the check of secrets' values, by name, to reject those of an application that is being destroyed."""
         self._refuse_destroyed(values)
         super()._check_values(values, stamps)
 

@@ -1,8 +1,10 @@
-"""The handler that deploys an application as an environment, such as staging, or as the preview of a branch.
+"""The state machine's handler that deploys an application as an environment, such as staging, or as the preview of a branch.
 
-A preview gets *copies* of its environment's secrets. `Deploy.copies` holds each by name, and an empty value removes a copy.
+An *environment* is a separate copy of a *base* application. A *preview* is an environment that has a `branch`, and a lifetime. It
+gets *copies* of the secrets of the environment from which it is derived. `Deploy.copies` holds the name and the encrypted
+(`sealed`) value of each, and an empty value removes a copy.
 
-A preview is destroyed without a user when it expires. So only the deployment that creates an application can make it a preview,
+A preview is destroyed automatically when it expires. So only the deployment that creates an application can make it a preview,
 only under a name without data, and only a deployment of the same branch can change it.
 """
 
@@ -24,22 +26,28 @@ from loggos.fleet.state.removal_commands import has_data
 
 
 class EnvironmentHandlers(DestructionHandlers):
-    """A preview gets its secrets in the command that deploys it, so that none is left behind if that is rejected."""
+    """Extends `Deploy` with environments. That one command also stores a preview's secrets, so a rejection leaves none behind."""
 
     def _deploy(self, command: Deploy, index: Index, stamps: Stamps) -> int:
+        """Deploy an application, record its environment, and restart a preview's lifetime.
+
+        Return the base handler's release number.
+        """
         environment = command.environment
-        if environment is not None and stamps.level < RELEASES_LEVEL:
+        if environment is not None and stamps.level < RELEASES_LEVEL:  # Some node is too old to know environments.
             raise CommandRejectedError(f"an environment needs feature level {RELEASES_LEVEL}: upgrade all nodes")
+        # "" if the command deploys no application, but only temporary tasks or databases
         name = self.released_application(command.specs)
         if command.copies and environment is not None:
             self._store_copies(command, environment, index, stamps)
         number = super()._deploy(replace(command, copies=()), index, stamps)
-        self._trim_secrets([secret for secret, _ in command.copies])
+        self._trim_secrets([secret for secret, _ in command.copies])  # drops the former versions that nothing refers to
         if environment is not None and environment.branch:
             left_ms = environment.lifetime_ms
             environment = replace(environment, expires_ms=stamps.cluster_ms + left_ms, expires_wall_ms=stamps.wall_ms + left_ms)
         if name and self.applications[name].environment != environment:
-            # This raises the term, so an expiry that was decided before is rejected.
+            # `term` is the log index of the row's last change. An expiry names the term that it saw, so this invalidates an
+            # earlier one.
             self.applications.put(replace(self.applications[name], term=int(index), environment=environment))
         return number
 
@@ -50,7 +58,7 @@ class EnvironmentHandlers(DestructionHandlers):
         self._check_values(values, stamps)
         self._store_values(values, environment.copier, index, stamps, is_temporary=False)
         for removed in sorted(dict(command.copies).keys() - values.keys()):
-            self._select_secret(removed, 0)
+            self._select_secret(removed, 0)  # Version 0 leaves the secret without a current value.
 
     def checked_deployment(self, command: Deploy) -> list[WorkloadSpec]:
         """Return the specifications as they would be stored, or raise CommandRejectedError. This changes nothing."""
@@ -75,6 +83,7 @@ class EnvironmentHandlers(DestructionHandlers):
         stored = super().checked_deployment(replace(command, specs=tuple(specs)))
         if not copies:
             return stored
+        # Put the references back, with the versions that the copies will have.
         versions = self._versions_after(name, copies)
         pairs = zip(stored, command.specs, strict=True)
         return [with_current_secrets(replace(spec, secrets=given.secrets), versions) for spec, given in pairs]
@@ -103,6 +112,7 @@ class EnvironmentHandlers(DestructionHandlers):
             raise CommandRejectedError(f"{what}, and a preview expires: rename the branch, or run `loggos fleet destroy {name}`")
         if preview is None:
             return
+        # A preview's S3 buckets are deleted with it, so they must have names that no other application uses.
         has_preview_buckets = all(is_preview_bucket(name, spec.bucket) for spec in command.specs if spec.bucket)
         has_preview_name = name.startswith(preview_prefix(preview.base))
         if not (has_preview_buckets and has_preview_name and 0 < preview.lifetime_ms <= AMOUNT_MAX):

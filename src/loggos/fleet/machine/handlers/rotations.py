@@ -1,4 +1,4 @@
-"""The handlers that take a database's credentials from one round to the next (docs/decisions/databases.md).
+"""The state machine's handlers that rotate a database's credentials without an outage (docs/decisions/databases.md).
 
 | stage    | instances accept | launches get | it ends when                                   |
 |----------|------------------|--------------|------------------------------------------------|
@@ -7,6 +7,10 @@
 | RETIRING | the next         | the next     | the instances have ended the other connections |
 
 So at every stage, each running task has credentials that work.
+
+A *round* is one numbered set of passwords, and a rotation leads from the former round to the next. An *instance* is a replica of
+the database. A *task* is a replica of a service or job, and gets its credentials at its *launch*. Without a rotation, the stage
+is SETTLED. An *urgent* rotation does not wait for the tasks that have the former credentials.
 """
 
 from __future__ import annotations
@@ -24,20 +28,27 @@ from loggos.fleet.state.commands import ROTATION_LEVEL, AdvanceRotation, BeginRo
 from loggos.fleet.state.table_rows import Rotation, RotationStage, Task
 from loggos.fleet.state.tables import FleetTables
 
-_RENEWAL: Final = "the credentials of {} are being rotated"
+_RENEWAL: Final = "the credentials of {} are being rotated"  # the reason for which a task is replaced
 
 
 def former_holders(tables: FleetTables, rotation: Rotation) -> list[Task]:
-    """Return the tasks that may have been launched with the former credentials."""
+    """Return the tasks that use the database, and may have been launched with the former credentials.
+
+    A task's `token` is the log index at which it was placed on its node. `rotation.index` is the index at which SWITCHED began.
+    """
     placed = (task for row in tables.workloads for task in tables.open_tasks_of(row.name) if task.holds_room)
     return [task for task in placed if task.token < rotation.index and rotation.name in tables.spec_of(task).uses]
 
 
 class RotationHandlers(WorkloadHandlers):
-    """No password is stored. Agents derive each from the database's seed and a round."""
+    """Stores only the round and the stage. Each node derives the passwords from the round and the database's secret seed."""
 
     def _begin_rotation(self, command: BeginRotation, index: Index, stamps: Stamps) -> int:
-        if stamps.level < ROTATION_LEVEL:
+        """Begin a rotation unless one is under way, and return the round to which it leads.
+
+        A repeated command can make it urgent.
+        """
+        if stamps.level < ROTATION_LEVEL:  # Some node runs a version of Loggos that does not know rotations.
             raise CommandRejectedError(f"a rotation needs feature level {ROTATION_LEVEL}: upgrade all nodes")
         name = command.name
         if not managed_of(self.spec_of(self._require_running(name))).rotates:
@@ -50,6 +61,7 @@ class RotationHandlers(WorkloadHandlers):
         return row.round
 
     def _advance_rotation(self, command: AdvanceRotation, index: Index, stamps: Stamps) -> int:
+        """End the stage that the command names, and begin the next."""
         row = self.rotation_of(command.name)
         if (row.round, row.stage) != (command.round, command.stage) or row.stage is RotationStage.SETTLED:
             raise CommandRejectedError(f"the rotation of {clipped(command.name)} has passed that stage")
@@ -60,6 +72,8 @@ class RotationHandlers(WorkloadHandlers):
         elif row.stage is RotationStage.SWITCHED:
             if former_holders(self, row) and not row.is_urgent:
                 raise CommandRejectedError(f"tasks still have the former credentials of {row.name}")
+            # `internal` is the round of the passwords that only the instances and Loggos use. A `caveat` says why those cannot
+            # change.
             internal = row.internal if command.caveat else row.round
             row = replace(row, stage=RotationStage.RETIRING, internal=internal, caveat=clipped(command.caveat))
         else:
@@ -69,8 +83,12 @@ class RotationHandlers(WorkloadHandlers):
         return 0
 
     def _replace_holders(self, rotation: Rotation, index: Index) -> None:
-        """Only mark the replicas, as a restart does. Batch tasks and sessions are left to finish."""
+        """Mark the replicas with the former credentials, so that they are replaced as in a restart.
+
+        Tasks that belong to a `run`, which are batch jobs and interactive sessions, are left to finish.
+        """
         for task in former_holders(self, rotation):
             if task.is_active and not task.run:
                 self.tasks.put(replace(task, renewal=task.renewal or clipped(_RENEWAL.format(rotation.name))))
+                # Record the change in `term`, and end any backoff, so that replacements can be created at once.
                 self.workloads.put(replace(self.workloads[task.workload], term=int(index), retry_ms=0))

@@ -1,7 +1,11 @@
-"""A restore drill as a task of the fleet (docs/decisions/backups.md), and what it exchanges with the process that drives it.
+"""Describes the task that runs a restore drill, and the messages between that task and the process that drives it.
 
-The task is a session, so it ends with its driver, and is never repeated. It reads a `Request` as one line, and writes a `Message`
-on each line. After the message READY, the driver fills the task's bucket, and then closes the task's input.
+A *drill* tests a PostgreSQL database's backup: the task restores it into a scratch instance, checks that, and removes it. The
+*driver* is the process that has the backup, and talks to the task through the task's standard input and output. The task is a
+*session*, which means that it ends when its driver leaves, and is never restarted.
+
+The task reads a `Request` as one line, and writes a `Message` on each line. After the message with the step READY, the driver
+copies the backup into the task's S3 bucket, and then closes the task's input.
 """
 
 from __future__ import annotations
@@ -19,14 +23,17 @@ if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
 
 COMMAND: Final = ("python", "-m", "loggos.fleet.postgres.drill")
-MEMORY_MIB: Final = 512
-SMALL_MEMORY_MIB: Final = 256  # where no node has more to spare; the copy then has smaller buffers
-MEMORY_VARIABLE: Final = "LOGGOS_DRILL_MEMORY"
+MEMORY_MIB: Final = 512  # what the task reserves
+SMALL_MEMORY_MIB: Final = 256  # is reserved if no node has MEMORY_MIB to spare; the instance then has smaller buffers
+MEMORY_VARIABLE: Final = "LOGGOS_DRILL_MEMORY"  # passes the reservation to the task
 READY: Final = "ready"
 
 
 class Request(msgspec.Struct, frozen=True):
-    """The database to restore. `disk_bytes` is the space that it needs, and `query` the owner's check."""
+    """The database to restore, with its settings and the disk space that it needs.
+
+    `query` is an optional SQL query, chosen by the user, that checks the restored data.
+    """
 
     name: str
     postgres: Postgres
@@ -35,12 +42,15 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class DrillReport(msgspec.Struct, frozen=True):
-    """How a drill has ended. An `error` that is not `is_damage` says nothing about the backup."""
+    """The result of a drill. `error` is "" after a success.
+
+    `is_damage` says that the backup is at fault. Any other error is a failure of the drill, and says nothing about the backup.
+    """
 
     error: str = ""
     is_damage: bool = False
-    recovery_ms: int = 0  # until the copy could have served
-    last_commit_ms: int = 0  # or 0 if there was none after the base backup
+    recovery_ms: int = 0  # how long it took until the restored instance could have served clients
+    last_commit_ms: int = 0  # the Unix time of the last restored commit, or 0 if there was none after the base backup
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -53,7 +63,10 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class _Drill(Managed):
-    """It has a database's programs, but its own account, and no key, znode or address of any database."""
+    """The traits of a drill's task. It gets PostgreSQL's programs, but runs under an operating system account of its own.
+
+    It gets no keys, znodes or addresses of any real database.
+    """
 
     table = "postgres"
     package = "loggos.databases.postgres"
@@ -67,6 +80,7 @@ class _Drill(Managed):
         return spec.session is not None and spec.session.is_drill
 
     def archive(self, name: str) -> str:
+        """Return the scratch bucket of the drill task `name`, which the driver fills."""
         return f"{ARCHIVE_PREFIX}drill--{hashlib.sha256(name.encode()).hexdigest()[:16]}"
 
 

@@ -1,4 +1,9 @@
-"""The names that a PostgreSQL database's launcher, the agents and the state machine share."""
+"""The names of a managed PostgreSQL database's roles, znodes, files, bucket and environment variables.
+
+They are shared by the cluster's state machine, the agent process on each node, and the *launcher*, which is the main process of
+each database *instance* (replica) and starts Patroni. A database's *namespace* is its subtree in the cluster's ZooKeeper tree,
+and its *archive* is its base backups and WAL.
+"""
 
 import hashlib
 import re
@@ -7,20 +12,21 @@ from typing import Final
 from loggos.fleet.managed.names import ARCHIVE_PREFIX
 from loggos.fleet.specs.workloads import BUCKET_NAME
 
-DATABASE: Final = "app"  # the same everywhere, like the roles, so that a restored copy may have any name
-OWNER: Final = "app"
+# The SQL database and the roles have the same names in every deployment, so a backup can be restored under any workload name.
+DATABASE: Final = "app"
+OWNER: Final = "app"  # the role that owns the data, and as which the application connects
 SUPERUSER: Final = "postgres"
 REPLICATOR: Final = "replicator"
 KEEPER: Final = "loggos"  # a second superuser, which can sign in only through an instance's private socket
-API_USER: Final = "patroni"
-API_PORT: Final = "patroni"
-VOLUME: Final = "data"
+API_USER: Final = "patroni"  # the user of Patroni's REST API
+API_PORT: Final = "patroni"  # the name of that API's port among the instance's ports
+VOLUME: Final = "data"  # the name of the persistent directory that holds an instance's data
 NAMESPACES: Final = "/loggos/postgres"  # the parent of each database's namespace
 # Znodes below a database's namespace.
 VERSION_ZNODE: Final = "version"  # the major version of its data
 WARNINGS_ZNODE: Final = "warnings"  # a JSON list with a sentence for each module that its primary runs without
-SUSPENDED_ZNODE: Final = "suspended"  # a JSON list with a notice for each activity that its restore has turned off (copies.py)
-# Files in an instance's $LOGGOS_SECRETS.
+SUSPENDED_ZNODE: Final = "suspended"  # a JSON list with a notice for each activity that was turned off in a restored copy
+# Files in an instance's private directory, $LOGGOS_SECRETS.
 INSTANCE_FILE: Final = ".instance.json"
 CERTIFICATE_FILE: Final = ".instance.pem"
 
@@ -30,7 +36,8 @@ def archive_bucket(database: str) -> str:
     name = ARCHIVE_PREFIX + database
     if BUCKET_NAME.fullmatch(name) and "--" not in name:
         return name
-    # The name is no valid bucket name, or could be mistaken for one of this form. So a digest keeps it unique.
+    # The name is not a valid bucket name, or has "--" like the result below. A readable part and a digest give a unique name, and
+    # both are cut to fit the 63 characters of a bucket's name.
     digest = hashlib.sha256(database.encode()).hexdigest()[:24]
     return f"{ARCHIVE_PREFIX}{re.sub('[^a-z0-9]', '-', database.lower())[:28]}--{digest}"
 
@@ -51,7 +58,10 @@ def member_name(replica: int) -> str:
 
 
 def login_variables(prefix: str, url: str, password: str, authority: str, *, is_only: bool, user: str = OWNER) -> dict[str, str]:
-    """Return what a workload gets for a database besides its address. Many programs cannot take libpq's URL, only its parts."""
+    """Return the environment variables with which a client signs in to a database. Their names begin with `prefix`.
+
+    `authority` is the path of the CA's certificate. The URL's parts are given too, because many programs cannot take libpq's URL.
+    """
     parts = {"URL": url, "USER": user, "PASSWORD": password, "NAME": DATABASE, "CA_FILE": authority}
     parts["TLS_MODE"] = "verify-full" if "sslmode=" in url else "disable"  # not SSLMODE, which many programs already read
     variables = {f"{prefix}_{part}": value for part, value in parts.items()}

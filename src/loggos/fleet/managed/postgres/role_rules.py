@@ -1,4 +1,7 @@
-"""Which PostgreSQL roles a fleet file may declare for a database, and the built-in roles that give each its access."""
+"""Which PostgreSQL roles a fleet file may declare for a database, and the built-in roles that give each its access.
+
+A *fleet file* is the TOML file in which a user declares an application. A role's *access* is "read", "write" or "replication".
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,8 @@ from loggos.fleet.managed.postgres.names import API_USER, KEEPER, OWNER, REPLICA
 # creates, or that an import reassigns.
 READS: Final = "pg_read_all_data"
 WRITES: Final = "pg_write_all_data"
-GROUPS: Final = {"read": (READS,), "write": (READS, WRITES), "replication": (READS,)}  # by access
+GROUPS: Final = {"read": (READS,), "write": (READS, WRITES), "replication": (READS,)}  # the groups that each access joins
+# The roles that Loggos itself creates, and two names that PostgreSQL reserves.
 _TAKEN: Final = (OWNER, SUPERUSER, REPLICATOR, API_USER, KEEPER, "public", "none")
 
 
@@ -19,6 +23,7 @@ def role_problem(name: str, access: object) -> str:
     """Return why a database cannot have this role, or ""."""
     if not re.fullmatch(r"[a-z][a-z0-9_]{0,39}", name):
         return "this is not a name for a role: use up to 40 of a-z, 0-9 and _, starting with a letter"
+    # Password rotations alternate between the users ROLE_a and ROLE_b, so those endings are reserved.
     if name in _TAKEN or name.startswith("pg_") or name.endswith(("_a", "_b")):
         return "Loggos or PostgreSQL reserves this name, like all that start with pg_ or end in _a or _b: choose another"
     if not isinstance(access, str) or access not in GROUPS:

@@ -1,4 +1,9 @@
-"""The traits of PostgreSQL as a managed service. `Managed`, in ../interface.py, says what each attribute and method means."""
+"""The traits of PostgreSQL as a managed service, which is one that Loggos itself operates.
+
+The rest of Loggos reads these traits instead of testing for PostgreSQL. A `spec` is the specification of one database, and
+`present` and `wanted` are that specification before and after a change. The *archive* is the S3 bucket with the database's base
+backups and WAL. Patroni manages the replicas.
+"""
 
 from __future__ import annotations
 
@@ -18,35 +23,41 @@ _LAUNCHER: Final = ("python", "-m", "loggos.fleet.postgres.launcher")  # the com
 
 
 class _Postgres(Managed):
-    table = "postgres"
+    table = "postgres"  # the table that declares a database in the user's fleet file
     package = "loggos.databases.postgres"
     noun = "database"
     is_database = True
-    account_suffix = ".pg"
-    is_synchronous = True
+    account_suffix = ".pg"  # ends the name of its operating system account
+    is_synchronous = True  # Every acknowledged write is also on a standby.
     uses_many_cores = True
-    cache_share = 0.25  # shared_buffers
+    cache_share = 0.25  # the share of its memory that goes to shared_buffers
     memory_caveat = "A database uses the rest of its memory for its buffers and the page cache."
     slow_starts = "a restore, a clone or a replay of WAL"
-    is_flushed = True
-    is_drilled = True
-    has_environment = True
-    # Patroni reports that the instance runs, is not paused, and has no restart ahead. See databases/postgres/leases.py.
+    is_flushed = True  # A backup first brings the archive up to date.
+    is_drilled = True  # Backups are tested by restoring them into a scratch instance.
+    has_environment = True  # The node provides a Python environment for its command.
+    # Clients bypass the node's connection relay while Patroni's status matches this: the instance runs, is not paused, and has no
+    # restart ahead.
     steady_pattern = '^(?!.*"(?:scheduled_restart|pending_restart|pause)":).*"state": "running"'
-    checks_own_address = True
+    checks_own_address = True  # Instances get the port at which clients reach the primary, so that they can test it.
     has_superuser = True
-    rotates = True
+    rotates = True  # Its passwords can be rotated.
 
     def describes(self, spec: WorkloadSpec) -> bool:
         return spec.postgres is not None
 
     def change_problem(self, present: WorkloadSpec, wanted: WorkloadSpec) -> tuple[str, str] | None:
+        """Return ("version", reason) if the existing data cannot move to the wanted major version, and otherwise None.
+
+        `is_upgraded` says that the data has that version already.
+        """
         if present.postgres is None or wanted.postgres is None or wanted.postgres.is_upgraded:
             return None
         problem = version_change_problem(wanted.name, present.postgres.version, wanted.postgres.version)
         return ("version", problem) if problem else None
 
     def loss(self, present: WorkloadSpec, wanted: WorkloadSpec) -> str:
+        """Return how a change puts data at risk, or "". The words complete the error "user NAME may not ..."."""
         if _retention_days(wanted) < _retention_days(present):
             return f"lower the retention of {present.name}, and so delete part of its archive"
         if present.postgres is None or wanted.postgres is None:
@@ -54,16 +65,18 @@ class _Postgres(Managed):
         return settings_loss(present.name, _settings(present), _settings(wanted))
 
     def warnings(self, spec: WorkloadSpec) -> Iterator[str]:
-        if spec.count == 2:
+        if spec.count == 2:  # Each commit needs a standby, and there would be only one.
             yield f"{spec.name} has 2 replicas, so it stops writing whenever one fails or restarts: use 1 or 3"
 
     def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
+        """Return the names of the variables that a client gets. Only the keys are used, so the values are left empty."""
         return login_variables(prefix, "", "", "", is_only=is_only)
 
     def role_problem(self, name: str, access: str) -> str:
         return role_problem(name, access)
 
     def exposes_superuser(self, spec: WorkloadSpec) -> bool:
+        """Return whether the specification could make an instance, which knows the superuser's password, run a user's program."""
         sets_shell_command = any(name.lower().endswith("_command") for name in _settings(spec))  # such as archive_command
         brings_programs = bool(spec.code or spec.image or spec.build)
         sets_variables = bool(spec.environment or spec.secrets or spec.inherits_secrets)
@@ -73,12 +86,14 @@ class _Postgres(Managed):
         return archive_bucket(name)
 
     def source(self, spec: WorkloadSpec) -> str:
+        """Return the database from whose archive this one is created, or ""."""
         return spec.postgres.restore_from if spec.postgres else ""
 
     def znodes(self, name: str) -> str:
         return namespace_of(name)
 
     def growing_share(self, spec: WorkloadSpec) -> float:
+        """Return the share of any additional memory that PostgreSQL's cache would take."""
         has_fixed_cache = "shared_buffers" in _settings(spec)
         return 0.0 if has_fixed_cache else self.cache_share
 

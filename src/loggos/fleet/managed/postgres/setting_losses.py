@@ -1,4 +1,8 @@
-"""Finds the changes of PostgreSQL's settings that put data at risk. The right deploy does not suffice for them."""
+"""Finds the changes of PostgreSQL's settings that put data at risk.
+
+A user who has only the permission to deploy may not make such a change. It needs the wider permission `submit`. The *archive* is
+the continuous backup to which PostgreSQL copies each completed WAL segment.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +13,8 @@ from typing import Final
 
 from loggos.fleet.managed.postgres.rules import ARCHIVE_TIMEOUT_S
 
-_SECONDS: Final = {"": 1, "us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3_600, "d": 86_400}
-# What a value in the fleet file can do.
+_SECONDS: Final = {"": 1, "us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3_600, "d": 86_400}  # by PostgreSQL's unit
+# The risky settings, each with what PostgreSQL may do if a user sets it to anything other than "off".
 _RISKS: Final = {
     "data_sync_retry": "continue after a failed write to the disk",
     "idle_replication_slot_timeout": "perhaps drop changes that a subscriber has not read",
@@ -23,7 +27,7 @@ _RISKS: Final = {
 
 
 def settings_loss(database: str, before: Mapping[str, str], after: Mapping[str, str]) -> str:
-    """Return what a change of a database's settings puts at risk, in words that can follow "may not", or ""."""
+    """Return what a change of a database's settings puts at risk, or "". The words complete the error "user NAME may not ..."."""
     if _archive_delay_s(after) > _archive_delay_s(before):
         return f"raise or turn off the archive_timeout of {database}, and so keep commits out of its archive for longer"
     if before.get("wal_level") == "logical" and after.get("wal_level") != "logical":
@@ -38,7 +42,10 @@ def settings_loss(database: str, before: Mapping[str, str], after: Mapping[str, 
 
 
 def _archive_delay_s(settings: Mapping[str, str]) -> float:
-    """Return how long a commit may wait for its WAL segment to be closed. An unusual spelling counts as no limit."""
+    """Return archive_timeout in seconds, which is how long a commit may wait to be archived.
+
+    A value that is turned off, or is not a number with an optional unit, counts as infinite.
+    """
     duration = re.fullmatch(r"\s*([0-9]+[.]?[0-9]*)\s*([a-z]*)\s*", settings.get("archive_timeout", str(ARCHIVE_TIMEOUT_S)))
     if duration is None:
         return math.inf

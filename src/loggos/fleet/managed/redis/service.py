@@ -1,4 +1,8 @@
-"""Redis as a managed service."""
+"""The traits of Redis as a managed service, which is one that Loggos itself operates.
+
+The rest of Loggos reads these traits instead of testing for Redis. A `spec` is the specification of one Redis, and `present` and
+`wanted` are that specification before and after a change.
+"""
 
 from __future__ import annotations
 
@@ -11,20 +15,20 @@ from loggos.fleet.managed.redis.names import login_variables, namespace_of
 if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
 
-REDIS_LEVEL: Final = 7
+REDIS_LEVEL: Final = 7  # the feature level, a cluster-wide version, that all nodes must have reached to run Redis
 
 
 class _Redis(Managed):
-    table = "redis"
+    table = "redis"  # the table that declares a Redis in the user's fleet file
     package = "loggos.databases.redis"
     noun = "Redis"
     level = REDIS_LEVEL
     is_database = True
-    account_suffix = ".rd"
-    needs_majority = True
+    account_suffix = ".rd"  # ends the name of its operating system account
+    needs_majority = True  # Sentinel elects the primary by majority, and replication is asynchronous.
     is_unprivileged = True
-    rotates = True
-    has_job_queues = True
+    rotates = True  # Its passwords can be rotated.
+    has_job_queues = True  # Its clients can be autoscaled by the lengths of its queues.
     memory_caveat = "Redis may fill half of its memory, and needs the rest while it rewrites its file."
     slow_starts = "the loading of its data, or a copy from the primary"
 
@@ -32,14 +36,17 @@ class _Redis(Managed):
         return spec.redis is not None
 
     def loss(self, present: WorkloadSpec, wanted: WorkloadSpec) -> str:
+        """Return how a change could delete data, or "". The words complete the error "user NAME may not ..."."""
         if wanted.redis != present.redis or wanted.resources.memory_mib < present.resources.memory_mib:
             return f"change the settings or lower the memory of {present.name}, and so perhaps evict its keys"
         return ""
 
     def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
+        """Return the names of the environment variables that a client of this Redis gets."""
         return login_variables(prefix, url="", user="", password="", authority="", is_only=is_only)  # only the names count
 
     def znodes(self, name: str) -> str:
+        """Return the znode below which the replicas may write."""
         return namespace_of(name)
 
 

@@ -1,6 +1,8 @@
-"""The bpf(2) system call as in linux/bpf.h, and the instructions of RFC 9669 that the redirector needs. Calls raise OSError.
+"""A minimal eBPF assembler and loader: the bpf(2) system call as in linux/bpf.h, and a few instructions of RFC 9669.
 
-Redirected sockets are tagged in BPF socket storage, because SO_MARK could match the machine's routing rules.
+Its one user is the *redirector*, a BPF program that rewrites the destination of connect(2), so that clients reach a database
+directly. The redirector tags each such socket in BPF socket storage, because SO_MARK could match the machine's routing rules. The
+functions that make a system call raise OSError.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from loggos.fleet.runner.kernel import checked, libc
 
 R0, R1, R2, R3, R4, R5, R6, R7 = range(8)  # a call takes R1 to R5, returns R0, and preserves the others
 STACK: Final = 10  # the register that points to the top of the stack
-_SYSTEM_CALLS: Final = {"x86_64": 321, "aarch64": 280}  # both are little-endian
+_SYSTEM_CALLS: Final = {"x86_64": 321, "aarch64": 280}  # the number of bpf(2), by machine; both are little-endian
 # The commands of bpf(2).
 _MAP_CREATE: Final = 0
 _MAP_UPDATE: Final = 2
@@ -41,6 +43,7 @@ _FROM_REGISTER: Final = 0x08  # makes a jump compare with a register, and not wi
 
 _PSEUDO_MAP_FD: Final = 1  # as the source of _LOAD_64_IMMEDIATE: the value is a map's descriptor
 _INSTRUCTION: Final = struct.Struct("BBhI")  # the opcode, both registers, the offset and the value
+# BTF is the kernel's format for describing types (linux/btf.h).
 _BTF_MAGIC: Final = 0xEB9F
 _BTF_HEADER: Final = struct.Struct("HBB5I")  # magic, version, flags, own length, then offset and length of types and of names
 _BTF_KIND_INTEGER: Final = 1 << 24
@@ -121,6 +124,7 @@ def create_table(value_bytes: int, entries: int) -> int:
 
     A hash map would reuse a replaced value's memory for another key, even while a program reads it.
     """
+    # The fields are map_type, key_size, value_size and max_entries.
     return _bpf("create a BPF map", _MAP_CREATE, "4I", _ARRAY, _INTEGER_BYTES, value_bytes, entries)
 
 
@@ -130,10 +134,11 @@ def create_socket_storage() -> int:
     integer = struct.pack("4I", 1, _BTF_KIND_INTEGER, _INTEGER_BYTES, 32)  # type 1: the offset of its name, kind, bytes and bits
     header = _BTF_HEADER.pack(_BTF_MAGIC, 1, 0, _BTF_HEADER.size, 0, len(integer), len(integer), len(names))
     encoded = header + integer + names
-    types = _bpf("load BPF types", _BTF_LOAD, "Q8xI", encoded, len(encoded))
+    types = _bpf("load BPF types", _BTF_LOAD, "Q8xI", encoded, len(encoded))  # The fields are btf and btf_size.
     try:
-        sizes = (_INTEGER_BYTES, _INTEGER_BYTES, 0)  # of a key, of a value, and the number of entries, which must be 0
-        btf = (types, 1, 1)  # the types, and the ids of the key's and the value's
+        sizes = (_INTEGER_BYTES, _INTEGER_BYTES, 0)  # key_size, value_size, and max_entries, which must be 0
+        btf = (types, 1, 1)  # btf_fd, and the type ids of the key and of the value
+        # The 28 bytes of padding skip the unused fields between map_flags and btf_fd.
         return _bpf("create BPF socket storage", _MAP_CREATE, "5I28x3I", _SK_STORAGE, *sizes, _NO_PREALLOC, *btf)
     finally:
         os.close(types)
@@ -145,16 +150,20 @@ def put(table: int, key: bytes, value: bytes) -> None:
 
 
 def attach(body: Sequence[Instruction], cgroup: int, hook: int) -> int:
-    """Run a program, which allows every call, at a cgroup's hook until the returned descriptor is closed."""
+    """Load a program and attach it to a `hook` of the cgroup with the descriptor `cgroup`. Return the link's descriptor.
+
+    The program runs until that descriptor is closed. Two instructions are appended to `body`, which let the system call proceed.
+    """
     allow = [assign(R0, 1), Instruction(_EXIT)]
     program_code = [*body, *allow]
     code = b""
     for index, instruction in enumerate(program_code):
-        offset_of_end = len(body) - index - 1
+        offset_of_end = len(body) - index - 1  # A jump is relative to the following instruction.
         offset = offset_of_end if instruction.offset is None else instruction.offset
         registers = instruction.source << 4 | instruction.destination
         code += _INSTRUCTION.pack(instruction.code, registers, offset, instruction.value & 0xFFFF_FFFF)
     licence = b""
+    # The fields are prog_type, insn_cnt, insns and license, and after the unused ones expected_attach_type.
     program = _bpf("load a BPF program", _PROG_LOAD, "IIQQ44xI", _CGROUP_SOCK_ADDR, len(program_code), code, licence, hook)
     try:
         return _bpf("attach a BPF program", _LINK_CREATE, "3I", program, cgroup, hook)

@@ -3,6 +3,9 @@
 A task connects to a database's *stable port* on loopback, where the relay listens. A *lease* is an entry in a BPF map, with that
 port as its index. Until it expires, it makes the kernel connect straight to the database's primary instead. Each redirected
 socket gets the *tag* of its route, by which sock_diag.py finds it once the primary has changed.
+
+A *task* is a process that Loggos runs for a user. The *relay* is the node's TCP forwarder in user space, which is slower than a
+direct connection. A *route* leads from one stable port to one primary.
 """
 
 from __future__ import annotations
@@ -22,10 +25,10 @@ from loggos.fleet.runner.direct.sock_diag import reset_tagged
 from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.settings import KEEPALIVE, LOOPBACK
 
-PORTS: Final = 1 << 16  # each has room for a lease, which makes 2 MiB
-PROBE_S: Final = 0.5  # a connection on loopback takes this long only if a firewall drops it
+PORTS: Final = 1 << 16  # The map has a slot for a lease for every port, which takes 2 MiB.
+PROBE_S: Final = 0.5  # the timeout of the self-test; on loopback it expires only if a firewall drops the connection
 PROBE_LEASE_MS: Final = 60_000
-_SO_NETNS_COOKIE: Final = 71
+_SO_NETNS_COOKIE: Final = 71  # the socket option that returns the id of the socket's network namespace
 # The hooks of connect(2).
 _CONNECT4: Final = 10
 _CONNECT6: Final = 11
@@ -43,7 +46,8 @@ _USER_PORT: Final = 24
 _PROTOCOL: Final = 36
 _SOCKET: Final = 64
 _SOURCE_IP4: Final = 24  # in bpf_sock
-# A lease, and the offsets in it. The time comes last, since it makes the rest valid.
+# The layout of a lease, and the offsets of its fields: the network namespace, the primary's address and port, the tag, and the
+# expiry time. The expiry comes last, since it makes the rest valid.
 _LEASE: Final = struct.Struct("8s4sIIQ")
 _NETWORK: Final = 0
 _HOST: Final = 8
@@ -65,7 +69,7 @@ class Route(NamedTuple):
 
     @property
     def key(self) -> bytes:
-        """The stable port as the program reads it."""
+        """The index of this route's lease: the stable port in network byte order, padded to 4 bytes as in bpf_sock_addr."""
         return struct.pack("!H2x", self.stable_port)
 
 
@@ -105,6 +109,7 @@ def _program(leases: int, tags: int, address_at: int, loopback: bytes) -> list[I
     code += [*bpf.assign_map(R1, tags), bpf.load(R2, _CALL, _SOCKET, 8), bpf.assign(R3, 0), bpf.assign(R4, _CREATE_STORAGE)]
     code += [bpf.call(_SK_STORAGE_GET), bpf.end_if_value(R0, "==", 0), bpf.load(R1, _FOUND, _TAG), bpf.store(R0, 0, R1)]
     # Replace the address.
+    # In an IPv4-mapped IPv6 address, only the last 4 bytes change.
     code += [bpf.load(R1, _FOUND, _HOST), bpf.store(_CALL, address_at + len(loopback) - 4, R1)]
     code += [bpf.load(R1, _FOUND, _PORT), bpf.store(_CALL, _USER_PORT, R1)]
     # Turn on keepalive.
@@ -129,10 +134,10 @@ class Redirector:
             self._leases = owned(bpf.create_table(_LEASE.size, PORTS))
             self._tags = owned(bpf.create_socket_storage())
             directory = owned(os.open(cgroup, os.O_RDONLY))
-            mapped = socket.inet_pton(socket.AF_INET6, f"::ffff:{LOOPBACK}")  # as Java connects
+            mapped = socket.inet_pton(socket.AF_INET6, f"::ffff:{LOOPBACK}")  # Java connects to IPv4 addresses in this IPv6 form.
             for hook, address_at, loopback in (_CONNECT4, _USER_IP4, mapped[-4:]), (_CONNECT6, _USER_IP6, mapped):
                 owned(bpf.attach(_program(self._leases, self._tags, address_at, loopback), directory, hook))
-            with sockets_of(cgroup):
+            with sockets_of(cgroup):  # The socket for the self-test must belong to the cgroup.
                 client = socket.socket()
             with client:
                 self._network = client.getsockopt(socket.SOL_SOCKET, _SO_NETNS_COOKIE, 8)
@@ -140,7 +145,7 @@ class Redirector:
             self.close = stack.pop_all().close
 
     def lease(self, route: Route, until_ms: int) -> None:
-        """Send further connections along a route until a time of `now_ms`."""
+        """Redirect further connections along a route until `until_ms`, which is a time on the clock of `now_ms`."""
         address = (socket.inet_aton(route.host), socket.htons(route.port))
         bpf.put(self._leases, route.key, _LEASE.pack(self._network, *address, route.tag, until_ms * 1_000_000))
 

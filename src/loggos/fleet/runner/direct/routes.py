@@ -1,7 +1,11 @@
-"""Turns the relay's leases into routes. The relay has no privileges, so it only chooses among the agent's targets.
+"""Keeps track of the routes by which programs on a node connect directly to a database, and resets outdated connections.
 
-A *route* makes the kernel connect tasks straight to one replica of a service, and not to the relay's stable port. The agent says
-which replicas are allowed. The relay checks which of them is the primary, and *leases* the route to it for a short time.
+Normally a *task*, which is a replica of a service or job, connects to a database's *stable port* on loopback, and the *relay*
+process forwards the bytes. A *route* makes the kernel connect straight to one replica of the database instead.
+
+This code runs in the node's privileged *runner* process. The node's *agent*, which knows the cluster's state, says which replicas
+(*targets*) are allowed. The relay checks which of them is the primary, and *leases* the route to it for a short time. The relay
+has no privileges, so it can only choose among those targets. A route's *tag* marks its sockets, so that they can be reset later.
 """
 
 from __future__ import annotations
@@ -18,8 +22,10 @@ from loggos.fleet.runner.direct.redirector import Redirector, Route
 from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.protocol import Message
 
-LEASE_MS_MAX: Final = 10_000
-RESET_AGAIN_MS: Final = 1_000  # for a connect(2) that had read the lease, but was not listed yet, and after an error
+LEASE_MS_MAX: Final = 10_000  # A longer lease from the relay is cut to this.
+# A withdrawn route is reset once more after this time, to catch a connect(2) that was under way during the first reset. A reset
+# that has failed is retried after the same time.
+RESET_AGAIN_MS: Final = 1_000
 
 
 class _Path(NamedTuple):
@@ -31,6 +37,8 @@ class _Path(NamedTuple):
 
 
 class _Current(NamedTuple):
+    """A service's present route, and the id of the replica to which it leads."""
+
     task: int
     route: Route
 
@@ -53,6 +61,7 @@ class Routes:
 
     @cached_property
     def _redirector(self) -> Redirector | None:
+        """The BPF program that applies the routes. It is loaded on first use, and is None if this machine cannot run it."""
         reason = "the runner is not root, or its tasks have no cgroup of version 2"
         if self._cgroup is not None:
             try:
@@ -73,7 +82,10 @@ class Routes:
         return set(self._allowed)
 
     def allow(self, services: Mapping[str, tuple[int, Sequence[Message]]]) -> None:
-        """Set the stable ports and the targets that may have routes, and withdraw all other routes."""
+        """Set the stable ports and the targets that may have routes, and withdraw all other routes.
+
+        `services` has the stable port and the targets of each service. A target's main port has the name "".
+        """
         self._allowed = {}
         for name, (stable_port, targets) in services.items():
             for target in targets if self._redirector else ():
@@ -88,7 +100,10 @@ class Routes:
                 self._withdraw(name)
 
     def lease(self, service: str, task: int, until_ms: int) -> None:
-        """Lead a service's connections to a task, if that is allowed, and reset those to any other task."""
+        """Route a service's connections to its replica `task` until `until_ms`, if that is allowed.
+
+        Reset those to another replica.
+        """
         if service in self._current and self._current[service].task != task:
             self._withdraw(service)
         path = self._allowed.get(service, {}).get(task)
@@ -112,13 +127,16 @@ class Routes:
                 self._withdrawn.append(_Withdrawn(now_ms() + RESET_AGAIN_MS, route))
 
     def _withdraw(self, service: str) -> None:
+        """End a service's route, reset its connections, and schedule the second reset."""
         assert self._redirector is not None
         _, route = self._current.pop(service)
-        self._attempt(self._redirector.withdraw, route)  # first, because a client that is reset reconnects at once
+        # The lease ends first, because a client that is reset reconnects at once.
+        self._attempt(self._redirector.withdraw, route)
         self._attempt(self._redirector.reset, route)
         self._withdrawn.append(_Withdrawn(now_ms() + RESET_AGAIN_MS, route))
 
     def _attempt(self, action: Callable[..., None], route: Route, *arguments: int) -> bool:
+        """Call a method of the redirector, and return whether it succeeded. A failure is only logged."""
         try:
             action(route, *arguments)
         except OSError as error:

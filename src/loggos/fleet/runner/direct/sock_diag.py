@@ -1,4 +1,8 @@
-"""Finds and resets other processes' TCP sockets through sock_diag(7). The kernel answers within each call, so none waits."""
+"""Finds and resets other processes' TCP sockets through sock_diag(7). The kernel answers within each call, so none waits.
+
+When a database's primary changes, the connections to the former one must end. A BPF program has stored a *tag*, a number, with
+each of those sockets. This module lists sockets with their tags over netlink, and destroys those that match.
+"""
 
 from __future__ import annotations
 
@@ -25,24 +29,30 @@ _STORAGES: Final = 2
 _MAP: Final = 1  # within _STORAGES
 _NESTED: Final = 0x8000  # the flag of an attribute that contains others
 
-_PATH_TO_TAG: Final = (20, 1, 3)  # INET_DIAG_SK_BPF_STORAGES, SK_DIAG_BPF_STORAGE, SK_DIAG_BPF_STORAGE_MAP_VALUE
+# The nested attributes of a listed socket that lead to its tag: INET_DIAG_SK_BPF_STORAGES, SK_DIAG_BPF_STORAGE and
+# SK_DIAG_BPF_STORAGE_MAP_VALUE.
+_PATH_TO_TAG: Final = (20, 1, 3)
 _PEER_PORT_EQUALS: Final = 12  # an instruction of a filter
-_STATES: Final = 0xFFF & ~(1 << 6 | 1 << 10)  # all but TIME_WAIT and LISTEN
+_STATES: Final = 0xFFF & ~(1 << 6 | 1 << 10)  # a bit mask of all TCP states but TIME_WAIT (6) and LISTEN (10)
 _HEADER: Final = struct.Struct("IHH8x")  # of a message: its length, type and flags
 _ATTRIBUTE_HEADER: Final = struct.Struct("HH")  # its length and type
-_ANY_IDENTITY: Final = bytes(48)
-_IDENTITY: Final = slice(4, 52)  # in inet_diag_msg; it has a cookie, so a later socket with the same ports is not hit
+_ANY_IDENTITY: Final = bytes(48)  # an empty inet_diag_sockid, which matches every socket
+# The inet_diag_sockid within an inet_diag_msg. It has a cookie, so a later socket with the same ports is not destroyed.
+_IDENTITY: Final = slice(4, 52)
 _ATTRIBUTES: Final = slice(72, None)  # which follow the inet_diag_msg
 
 
 def reset_tagged(storage: int, tag: int, peer_port: int) -> None:
-    """Reset the connections to a port that have `tag` in a BPF socket storage. Raises OSError."""
+    """Reset the connections to `peer_port` that have `tag` in the BPF socket storage with the descriptor `storage`.
+
+    Raises OSError.
+    """
     # The filter is one instruction of 8 bytes. It jumps to the end if the port matches, and past the end, which rejects, if not.
     port_filter = _attribute(_FILTER, struct.pack("BBH2xH", _PEER_PORT_EQUALS, 8, 12, peer_port))
     with_storage = _attribute(_STORAGES | _NESTED, _attribute(_MAP, struct.pack("I", storage)))
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, _NETLINK_SOCK_DIAG) as link:
         for family in socket.AF_INET, socket.AF_INET6:
-            request = struct.pack("BB2xI", family, socket.IPPROTO_TCP, _STATES)
+            request = struct.pack("BB2xI", family, socket.IPPROTO_TCP, _STATES)  # the start of an inet_diag_req_v2
             for connection in _exchange(link, _LIST, _DUMP, request + _ANY_IDENTITY + port_filter + with_storage):
                 if _tag_of(connection) == struct.pack("I", tag):
                     _exchange(link, _DESTROY, _ACKNOWLEDGE, request + connection[_IDENTITY])
