@@ -1,4 +1,9 @@
-"""Collects what `loggos status` reports: the nodes, the cluster's problems, and the verdict on both."""
+"""Collects what `loggos status` reports: the nodes, the cluster's problems, and the verdict on both.
+
+A node *serves* if it responds and has a leader. A *problem* is a fault that the cluster has diagnosed, such as a full disk. A
+*profile* is a file with a secured cluster's addresses and a user's credentials. The *admin API* is a node's HTTP port for
+operators, which the status and the profile call "console".
+"""
 
 from __future__ import annotations
 
@@ -45,7 +50,10 @@ class StatusReport(NamedTuple):
 
     @property
     def verdict(self) -> int:
-        """The exit code. Problems do not count if a node was left out, because they may be that node's."""
+        """The command's exit code: UNREACHABLE if no node serves, FAILED if something is down or critical, and otherwise OK.
+
+        Critical problems are ignored if the user has left out a member, because they may be that member's.
+        """
         shown = {entry.get("node") for entry in self.nodes}
         counts_problems = not self.is_selection or shown >= set(self.listed.members)
         if self.is_all_reached and counts_problems and any(problem.is_critical for problem in self.listed.problems):
@@ -54,8 +62,12 @@ class StatusReport(NamedTuple):
 
 
 def collect_status(hosts: str, source: Source, profile: Profile | None, timeout_s: float, *, only: bool) -> StatusReport:
-    """Query the whole cluster, or just the nodes at `hosts` if `only` is set or the user has named several."""
+    """Query the whole cluster, or just the nodes at `hosts` if `only` is set or the user has named several.
+
+    `hosts` has addresses separated by commas. `source` says where they come from, such as an argument or the profile.
+    """
     nodes = cluster_status(hosts, profile, timeout_s, only)
+    # A list that the user has not typed stands for the whole cluster, but lacks any node that joined after it was saved.
     is_list_of_profile = "," in hosts and source not in (Source.ARGUMENT, Source.VARIABLE)
     if is_list_of_profile and not only:
         nodes += unlisted_nodes(nodes, profile, timeout_s)
@@ -64,10 +76,12 @@ def collect_status(hosts: str, source: Source, profile: Profile | None, timeout_
 
 
 def fetch_problems(nodes: Sequence[dict[str, Any]], profile: Profile | None, timeout_s: float) -> ProblemList:
-    """Return the problems as the first node that answers lists them. If none does, derive them from the entries `nodes`."""
+    """Return the problems that the first responding node lists. If no node responds, derive them from the entries `nodes`."""
     for admin in _admin_addresses(nodes, profile):
-        with suppress(msgspec.ValidationError):  # the node is unreachable, or of 0.7.0
+        # The conversion fails if the node is unreachable, or runs release 0.7.0, which has no such page.
+        with suppress(msgspec.ValidationError):
             page = Transport(profile).read_page(admin, "/problems", timeout_s + RESPONSE_TIMEOUT_S)
+            # During a rolling upgrade, older nodes report no problems, so theirs are derived from their entries.
             return with_older_nodes(msgspec.convert(page, ProblemList), nodes)
     return _derived_problems(nodes, profile, timeout_s)
 
@@ -75,17 +89,20 @@ def fetch_problems(nodes: Sequence[dict[str, Any]], profile: Profile | None, tim
 def _derived_problems(nodes: Sequence[dict[str, Any]], profile: Profile | None, timeout_s: float) -> ProblemList:
     """Return the problems that a client can see by itself, from each node's status page or from its failure to answer."""
     has_leader = any("error" not in entry for entry in nodes)
+    # A node without a leader counts as running only if no node has a leader. Otherwise its entry is reported as an error.
     running = [entry for entry in nodes if "error" not in entry or (entry["error"] == NO_LEADER and not has_leader)]
     statuses = [admin_page(entry["address"], profile, timeout_s) if "node" in entry else {} for entry in running]
     ids = {address: int(node) for status in statuses for node, address in status.get("nodes", {}).items()}
+    # The errors are keyed by the node's id if a running node knows that id, and otherwise by its address.
     errors = {ids.get(entry["address"], entry["address"]): entry["error"] for entry in nodes if entry not in running}
     return seen_from_outside(statuses, errors, has_leader)
 
 
 def fetch_databases(nodes: Sequence[dict[str, Any]], profile: Profile | None, timeout_s: float) -> DatabaseList | None:
-    """Return the databases of the first node that lists them, or None."""
+    """Return the cluster's managed databases as the first responding node lists them, or None if no node does."""
     for admin in _admin_addresses(nodes, profile):
-        with suppress(msgspec.ValidationError):  # the node is unreachable, or of a release without databases
+        # The conversion fails if the node is unreachable, or runs a release without databases.
+        with suppress(msgspec.ValidationError):
             return msgspec.convert(Transport(profile).read_page(admin, PAGE, timeout_s + RESPONSE_TIMEOUT_S), DatabaseList)
     return None
 
@@ -96,6 +113,7 @@ def _admin_addresses(nodes: Sequence[dict[str, Any]], profile: Profile | None) -
         admin = node.get("services", {}).get("console")
         if admin and admin["health"] == "ok":
             yield admin["address"]
-    if profile is not None and all("error" in entry for entry in nodes):  # without a leader, a node does not name its admin port
+    # A node without a leader does not report its admin port, so the port is taken from the profile.
+    if profile is not None and all("error" in entry for entry in nodes):
         hosts = {parse_address(entry["address"])[0] for entry in nodes if entry["error"] == NO_LEADER}
         yield from (admin for admin in profile.consoles if parse_address(admin)[0] in hosts)

@@ -1,10 +1,11 @@
-"""Runs a part of a backup in a child process, whose memory and whose hung calls to a store end with it.
+"""Runs a part of a backup in a child process, so that ending the process frees its memory and aborts any hung call to a store.
 
-The parent is the node's monitor. The child reads its job from standard input, so no secret is in its arguments or its
-environment. It writes one JSON message per line, and an empty line as a sign of progress.
+The parent is the *monitor*, a node's process for background work such as scheduled backups. The child reads its job from standard
+input, so no secret is in its arguments or its environment. It writes one JSON message per line, and an empty line as a sign of
+progress.
 
-The child ends itself when its standard input closes, and so never outlives its monitor. A child can also have a *lease*: it then
-ends unless the monitor sends it a line within that time, again and again.
+The child ends itself when its standard input closes, and so never outlives its monitor. A child can also have a *lease* of some
+seconds: it then also ends if the monitor sends no line for that long.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ import msgspec
 
 from loggos.host.processes import child_environment
 
-STOP_S: Final = 2.0  # for a child to release its lock in the repository, before it is killed
+STOP_S: Final = 2.0  # the time that a child gets to remove its lock file from the backups' store, before it is killed
 Message = TypeVar("Message")
 
 
@@ -32,16 +33,18 @@ class BackupChild(Generic[Message]):
     """The monitor's side of a running child. `label` is only shown in the list of processes.
 
     `latest` is the child's last message, and `progressed_s` is the monotonic time of its last line.
+
+    The child runs the Python `module`, receives `job`, and sends messages of the type `message`.
     """
 
     def __init__(self, module: str, label: str, job: msgspec.Struct, message: type[Message]) -> None:
         self.latest: Message | None = None
         self.progressed_s = time.monotonic()
         command = [sys.executable, "-P", "-m", module, label]
-        self._process = subprocess.Popen(  # libraries print URLs with credentials to standard error
+        self._process = subprocess.Popen(  # Standard error is discarded, because libraries print URLs with credentials there.
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env=child_environment()
         )
-        self._has_job = threading.Event()
+        self._has_job = threading.Event()  # is set once the job is sent, so that no renewal can precede it
         self._reader = threading.Thread(target=self._converse, args=(job, message), name="backup child", daemon=True)
         self._reader.start()
 
@@ -73,7 +76,10 @@ class BackupChild(Generic[Message]):
         return self._process.wait()
 
     def stop(self) -> None:
-        """End the child. This does not wait for one that hangs in the kernel, as on a dead NFS mount."""
+        """End the child with SIGTERM, and after STOP_S with SIGKILL.
+
+        This does not wait for the child to exit after that, since it may hang in the kernel, as on a dead NFS mount.
+        """
         self._process.terminate()
         self._reader.join(STOP_S)
         self._process.kill()
@@ -81,7 +87,8 @@ class BackupChild(Generic[Message]):
 
 def end_with_monitor(lease_s: float | None = None) -> None:
     """In the child: arrange to end once standard input closes, or stays silent for `lease_s`."""
-    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # unwinding releases the repository's lock
+    # SIGTERM raises SystemExit, so that the stack unwinds and the lock file is removed. 128 + N is the shell's code for signal N.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     threading.Thread(target=_watch_monitor, args=(lease_s,), daemon=True).start()
 
 

@@ -1,5 +1,8 @@
 """Words the error for a missing extra, with the command that installs it on this machine.
 
+An *extra* is a set of optional dependencies, such as `loggos[sql]`. In this module, `what` names the feature that needs one, and
+becomes the subject of the message.
+
 Loggos is not on PyPI, and the `pip` on a user's PATH often belongs to another environment than Loggos's. The command therefore
 names the running interpreter. Its installer finds Loggos installed there, whatever its source was, and adds only the extra's
 packages. docs/decisions/dependencies.md has the reasons.
@@ -91,7 +94,10 @@ def install_advice(requirement: str) -> str:
 
 
 def mark_command(message: str) -> str:
-    """Put the command of `install_advice` in backticks, if a message ends with it. On a terminal it is bare, for copying."""
+    """Put the command of `install_advice` in backticks if a message ends with it, so that the web console shows it as code.
+
+    The message itself has no backticks, so that the command can be copied from a terminal.
+    """
     return re.sub(r"(Install it on \S+ with: )([^`]+)$", r"\1`\2`", message)
 
 
@@ -101,7 +107,8 @@ def _install_command(requirement: str) -> list[str]:
 
     try:
         packages = Path(str(metadata.distribution("loggos").locate_file("")))
-    except metadata.PackageNotFoundError:  # a checkout on PYTHONPATH
+    # Loggos runs from a checkout on PYTHONPATH. The requirement then names the checkout's path, as in "/src/loggos[sql]".
+    except metadata.PackageNotFoundError:
         packages = Path(sysconfig.get_path("purelib"))
         if requirement.startswith("loggos["):
             checkout = Path(__file__).parents[3]
@@ -113,10 +120,11 @@ def _install_command(requirement: str) -> list[str]:
 
 
 def _interpreter_of(packages: Path) -> str:
-    """Return the interpreter that installs into a folder of packages.
+    """Return the interpreter that installs into the site-packages folder `packages`.
 
-    A fleet task has an environment of its own, but imports Loggos from the node's.
+    That is not always the running one: a user's workload on a node has its own virtual environment, but imports Loggos from the
+    node's.
     """
-    environment = packages.parent.parent.parent  # of lib/python3.X/site-packages
+    environment = packages.parent.parent.parent  # `packages` is ENVIRONMENT/lib/python3.X/site-packages.
     is_another = (environment / "pyvenv.cfg").exists() and not environment.samefile(sys.prefix)
     return str(environment / "bin" / "python") if is_another else sys.executable

@@ -1,6 +1,8 @@
 """Lists the keys of a bucket through s3fs's client, with no key left out or changed.
 
 s3fs's own `ls` and `find` take keys for paths: they drop a leading slash, and confuse the object `a` with the prefix `a/`.
+
+Code that expands patterns in S3, or mirrors a bucket, therefore reads the raw responses through this module.
 """
 
 from __future__ import annotations
@@ -16,7 +18,10 @@ def is_s3(fs: Any) -> bool:
 
 
 def hides_keys_below_objects(page: dict[str, Any]) -> bool:
-    """Return whether a listing is from MinIO, which stores `a/b` beside an object `a`, but shows it in no listing."""
+    """Return whether a listing is from MinIO, which stores `a/b` beside an object `a`, but shows it in no listing.
+
+    `page` is a response from `list_pages`. If the result is True, the listing may be incomplete.
+    """
     return bool(page["ResponseMetadata"]["HTTPHeaders"].get("server", "").startswith("MinIO"))
 
 
@@ -26,6 +31,7 @@ def list_pages(fs: Any, bucket: str, prefix: str, **options: Any) -> Iterator[di
         try:
             page = fs.call_s3("list_objects_v2", Bucket=bucket, Prefix=prefix, **options)
         except OSError as error:
+            # The error is raised again with the URL as its file name, so that its message says what could not be listed.
             raise type(error)(error.errno, error.strerror or str(error), f"s3://{bucket}/{prefix}") from error
         yield page
         if not page.get("IsTruncated"):

@@ -1,6 +1,7 @@
-"""Waits with a time limit. They replace `asyncio.wait_for`, which ruff rejects.
+"""Helpers that await something with a time limit. The project uses them instead of `asyncio.wait_for`, which its linter bans.
 
-On Python 3.11, `wait_for` starts a task, and drops a cancellation that coincides with the result, so a stopped loop runs on.
+On Python 3.11, `wait_for` swallows a cancellation that arrives together with the result. A loop that was cancelled at that moment
+would keep running.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ async def with_timeout(awaitable: Awaitable[Result], timeout_s: float | None) ->
         async with timeout:
             return await awaitable
     except asyncio.CancelledError:
-        # Python 3.11.2, which Debian 12 has, reports a timeout as a cancellation in a task that is cleaning up after one.
+        # If the task had been cancelled before this call, and is cleaning up, Python 3.11.2 (as in Debian 12) reports the timeout
+        # as a cancellation. It is a timeout if the time is up and no further cancellation has been requested since.
         if timeout.expired() and task.cancelling() <= cancellations:
             raise TimeoutError from None
         raise
@@ -33,4 +35,5 @@ async def is_set_within(event: asyncio.Event, timeout_s: float | None) -> bool:
     try:
         return event.is_set() or await with_timeout(event.wait(), timeout_s)
     except TimeoutError:
-        return event.is_set()  # after a pause of the process, the event and the timeout come together
+        # If the process was paused, the event may have been set at the same moment as the timeout expired.
+        return event.is_set()

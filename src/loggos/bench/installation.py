@@ -1,4 +1,7 @@
-"""Makes another commit's source the installed Loggos of an interpreter, without installing any package again."""
+"""Creates a virtual environment that runs the Loggos of another commit, so that benchmarks can compare commits.
+
+No package is installed. A .pth file points to that commit's source, and to the packages of the running interpreter.
+"""
 
 from __future__ import annotations
 
@@ -9,18 +12,20 @@ from pathlib import Path
 
 
 def install(source: Path, folder: Path) -> Path:
-    """Create or upgrade an environment that has the Loggos in `source` and this one's other packages. Return its interpreter.
+    """Create or update the environment in `folder`, so that it imports Loggos from `source`. Return its interpreter.
 
-    PYTHONPATH selects the code of a node, but not that of its tasks, such as a database's launcher. They import the Loggos
-    that is installed for the node's interpreter.
+    Setting PYTHONPATH would not be enough. It selects the code of a node, but not that of the workloads which the node starts,
+    such as the process that supervises a database. Those import the Loggos that is installed for the node's interpreter.
     """
     if not folder.exists():
         venv.create(folder, symlinks=True)
     (packages,) = folder.glob("lib/*/site-packages")
+    # Python executes the lines of a .pth file that begin with "import". `source` comes first, so it takes precedence.
     others = [f"import site; site.addsitedir({path!a})" for path in site.getsitepackages()]
     (packages / "loggos.pth").write_text("\n".join([str(source), *others]) + "\n")
     python = folder / "bin/python"
-    command = folder / "bin/loggos"  # the proxy's task runs it
+    # The cluster starts its HTTP proxy with the command `loggos`, so the environment needs that script too.
+    command = folder / "bin/loggos"
     command.write_text(f'#!/bin/sh\nexec {shlex.quote(str(python))} -P -m loggos "$@"\n')
     command.chmod(0o755)
     return python

@@ -1,4 +1,9 @@
-"""A secured cluster of `loggos up` for benchmarks, and what its processes use. It has the product's default settings."""
+"""Starts a local cluster for benchmarks, deploys applications on it, and measures what Loggos's own processes consume.
+
+A *site* is such a cluster: it is started by `loggos up`, with TLS and otherwise the default settings. A process's *role* is its
+job within Loggos. Among the roles are the *runner*, which starts a node's workloads, a *launcher*, which supervises one database
+instance, and Patroni, which manages PostgreSQL's fail-over.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +23,7 @@ import psutil
 from loggos.bench.clusters import free_base_port
 from loggos.bench.installation import install
 
+# DATABASES, SERVICE and SHOP are parts of a fleet.toml, the file that describes an application.
 DATABASES: Final = """
 [postgres.db]
 replicas = 3
@@ -27,7 +33,7 @@ cpu = 0.1
 replicas = 3
 cpu = 0.1
 """
-# It logs no request, like gunicorn by default.
+# A minimal web service. Its log of requests is discarded, because gunicorn writes none by default either.
 SERVICE: Final = """
 [service.web]
 command = "exec python -m http.server --bind $LOGGOS_HOST $PORT 2>/dev/null"
@@ -38,23 +44,28 @@ cpu = 0.01
 memory = "64MiB"
 """
 SHOP: Final = DATABASES + SERVICE.format(name="shop") + 'replicas = 2\nuses = ["db", "queue"]\n'
-ROLES: Final = {  # by a part of the command line; the other processes of Loggos have their role in their name
+# The roles that are recognised by a part of the command line. The other processes of Loggos are named "loggos-ROLE".
+ROLES: Final = {
     "-m patroni": "Patroni",
     "fleet.redis.launcher": "Redis launcher",
     "fleet.postgres.launcher": "PostgreSQL launcher",
 }
+# The names of the metrics, which are also the labels in a report.
 CPU: Final = "CPU, % of a core"
 MEMORY: Final = "memory, MiB"
 WAKE_UPS: Final = "wake-ups per second"
 STARTS: Final = "processes started per minute"
-ALL: Final = "all"
-SCAN_S: Final = 0.01  # between two searches for started processes; a shorter one may be missed
+ALL: Final = "all"  # the pseudo-role for the sum over all roles
+SCAN_S: Final = 0.01  # the time between two scans for started processes. A process that lives for less may be missed.
 
-Use = dict[tuple[str, str], float]  # by metric, such as CPU, and role
+Use = dict[tuple[str, str], float]  # the measured values, by metric (such as CPU) and role
 
 
 class _Totals(NamedTuple):
-    """What a process has used so far. `cpu_s` includes its ended children, and `memory_bytes` is its proportional set size."""
+    """What a process has used so far. `cpu_s` includes its ended children, and `memory_bytes` is its proportional set size.
+
+    `wake_ups` counts the voluntary context switches of all its threads.
+    """
 
     cpu_s: float
     wake_ups: int
@@ -63,6 +74,7 @@ class _Totals(NamedTuple):
 
 def role_of(process: psutil.Process) -> str:
     """Return what a process does for Loggos, or "" for the databases' own programs and the applications."""
+    # PostgreSQL's launcher is named "loggos-database", and gets a more exact role from its command line.
     if process.name().startswith("loggos-") and process.name() != "loggos-database":
         return process.name().removeprefix("loggos-")
     line = " ".join(process.cmdline())
@@ -82,7 +94,7 @@ class LocalSite:
         self._environment = environment | {"LOGGOS_CLUSTER": hosts, "LOGGOS_PROFILE": started["profile"]}
 
     def loggos(self, *words: str, check: bool = True) -> Any:
-        """Run a command, and return its JSON."""
+        """Run a `loggos` command on this cluster, and return its JSON. With `check`, a failure raises RuntimeError."""
         command = [self._python, "-m", "loggos", *words, "--json"]
         done = subprocess.run(command, cwd=self._directory, env=self._environment, capture_output=True, check=False)
         if check and done.returncode:
@@ -90,14 +102,16 @@ class LocalSite:
         return json.loads(done.stdout)
 
     def apply(self, application: str, tables: str) -> None:
-        """Release an application, and wait until it is ready."""
+        """Deploy an application whose fleet.toml has the TOML text `tables`, and wait until it is ready."""
         (self._directory / application).mkdir(exist_ok=True)
         (self._directory / application / "fleet.toml").write_text(f'[application]\nname = "{application}"\n{tables}')
         self.loggos("fleet", "apply", application)
 
     def roles(self) -> dict[psutil.Process, str]:
-        """Return the processes of Loggos itself."""
-        home = str(self._directory)  # A runner leaves its parent, and names its directory.
+        """Return the role of each process of Loggos itself in this cluster."""
+        # A runner detaches from its parent, so it is no descendant of `loggos up`. It is found by the directory in its command
+        # line.
+        home = str(self._directory)
         roots = [member for member in psutil.process_iter(["cmdline"]) if home in " ".join(member.info["cmdline"] or ())]
         roles = {}
         for process in {member for root in (self._up, *roots) for member in _with_descendants(root)}:
@@ -166,7 +180,10 @@ def _count_starts(roles: dict[int, str], seconds: float) -> Counter[str]:
 
 @contextmanager
 def local_site(directory: Path, nodes: int = 3, source: Path | None = None, base: int = 0) -> Iterator[LocalSite]:
-    """Start a cluster with the code in `source`, or else the installed one. `base` is its first port."""
+    """Run a cluster for the duration of the context, with the code in `source`, or else the installed one.
+
+    `base` is the cluster's first port, or 0 to choose a free range.
+    """
     directory.mkdir(exist_ok=True)
     environment = {name: value for name, value in os.environ.items() if not name.startswith("LOGGOS_")}
     python = sys.executable if source is None else str(install(source, directory / "venv"))

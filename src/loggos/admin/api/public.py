@@ -1,7 +1,8 @@
-"""The route that lists what anyone may read through S3.
+"""The admin API route that lists what anyone may read or list through the cluster's S3 interface, without credentials.
 
-A bucket is a directory directly under the root of the files. An *exposure* is a pattern of its keys that is public. Its source is
-what has made it public, such as the objects' ACLs, or the fleet file of a workload (a *publisher*).
+A bucket is a top-level directory of the cluster's file system. An *exposure* is a pattern of a bucket's keys that is public. Its
+*source* is what has made it public, such as the objects' ACLs or a *fleet file*, the configuration of an application's workloads
+(services and tasks). A *publisher* is a workload whose fleet file makes keys public.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ from loggos.protocols.api.users import (
 
 async def list_public(call: AdminCall, arguments: Arguments) -> list[PublicPattern]:
     """Return each public pattern of keys with its bucket, its source, and the workloads whose fleet file is that source."""
+    # Each of the node's services has a replicated state machine. The fleet's has the workloads, and that of the files the
+    # buckets.
     machines = [service.machine for service in call.node.services]
     fleets = [machine for machine in machines if isinstance(machine, FleetStateMachine)]
     publishing_specs = [spec for fleet in fleets for spec in publishers(fleet)]
@@ -33,6 +36,7 @@ async def list_public(call: AdminCall, arguments: Arguments) -> list[PublicPatte
     if not tree or ROOT not in tree.directories:  # This node does not serve files, or there are none yet.
         return []
     rows: list[PublicPattern] = []
+    # `paced` lets the event loop run now and then, as there may be many buckets.
     async for bucket, inode in paced(children(tree, tree.root)):
         for pattern, access, source in exposures(bucket, inode):
             names = set()

@@ -1,7 +1,10 @@
-"""Warns of a statement that turns a BLOB into JSON. DuckDB makes a JSON string of any bytes, so each field of it is NULL.
+"""Warns of an SQL statement that treats a BLOB as JSON, which silently gives NULL for every field.
 
-The types in DuckDB's bound plan show that conversion, whatever names and expressions the bytes have passed through. If DuckDB
-gives no such plan, a statement that uses JSON and may read a table's binary key gets a warning too. No result changes.
+DuckDB converts any bytes to a JSON string, and a string has no fields. The typical case is `_key->'id'`: a table that was copied
+from a Kafka topic has each record's key as a BLOB in the column `_key`. Such tables are in the SQL schema `tables`.
+
+The types in DuckDB's bound plan show the conversion, whatever expressions the bytes have passed through. If DuckDB gives no plan,
+a statement that uses JSON and may read `_key` gets a weaker warning. The check never changes a query's result.
 """
 
 from __future__ import annotations
@@ -20,12 +23,18 @@ from loggos.analytics.sql.statements import TOKEN, TableName, quote_name, withou
 
 _REMEDY: Final = "a BLOB has no fields as JSON, so write decode(_key) for a table's key"
 _SERIALIZE: Final = "SELECT json_serialize_plan($1, skip_null := true, skip_empty := true, skip_default := true)"
-_ITEMS_MAX: Final = 100  # of a list parameter: only its type matters, and a long literal is slow to bind
-_ASIDE: Final = "loggos view"  # the name of a view while a stand-in replaces it. No topic or table has this name.
+# A list parameter is cut to this many items, because only its type matters, and a long literal is slow to bind.
+_ITEMS_MAX: Final = 100
+# The temporary name of a view while `_without_rows` replaces it. No topic or table can have this name.
+_ASIDE: Final = "loggos view"
 
 
 def binary_json_warning(context: Context, statement: str, parameters: Any, views: Mapping[TableName, str]) -> str:
-    """Return the warning for a statement whose views are defined, or "". `views` has the schema of each view."""
+    """Return the warning for a statement, or "" if it needs none.
+
+    `views` maps each topic, table or file that the statement reads to the SQL schema of its view, which must be defined already.
+    `context.words` are the words of the statement, and of the views and macros that it may use.
+    """
     uses_json = any(word == "->" or "json" in word for word in context.words)
     may_read_key = "_key" in context.words or any(table.schema == "tables" for table in views)
     if not uses_json and not may_read_key:
@@ -66,8 +75,11 @@ def _with_values(statement: str, parameters: Any) -> str:
     values = {f"${name}".lower(): value[:_ITEMS_MAX] if isinstance(value, list) else value for name, value in named}
 
     def literal(token: re.Match[str]) -> str:
+        # `token[0]` is the whole match. A token that is no parameter stays as it is.
         return f" {duckdb.ConstantExpression(values[token[0].lower()])} " if token[0].lower() in values else token[0]
 
+    # The first branch matches a parameter such as $1 or $name, but not the start of a string such as $tag$…$tag$. The second
+    # matches any other SQL token, so that strings and comments are skipped whole.
     return re.sub(rf"\$\w+\b(?!\$)|{TOKEN.pattern}", literal, number_parameters(statement), flags=TOKEN.flags)
 
 
@@ -84,8 +96,8 @@ def _objects(plan: Any) -> Iterator[dict[str, Any]]:
 
 
 def _makes_json_of_bytes(node: dict[str, Any]) -> bool:
-    """Return whether a node is a cast or a JSON function, which takes a BLOB and returns JSON in its place."""
-    name = node.get("qname", {}).get("path", [""])[-1]
+    """Return whether a node of the plan is a cast or a JSON function that takes a BLOB, and returns JSON but no BLOB."""
+    name = node.get("qname", {}).get("path", [""])[-1]  # The function's name is the last part of its qualified name.
     if name != "__cast" and "json" not in name:
         return False
     result = node.get("return_type") or node.get("returned_types")

@@ -1,4 +1,8 @@
-"""The rules for matching the columns of several files by name, although SQL ignores the case of names."""
+"""The rules for matching the columns of several files by name, although SQL ignores the case of names.
+
+An SQL query can read many files as one table. This module stops the query if names that differ only in case make it ambiguous
+which columns belong together.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ def fold_case(name: str) -> str:
 def check_spellings(names_by_file: Mapping[str, Iterable[str]]) -> None:
     """Raise SqlError if a file has names such as `id` and `ID`, and another has them in another order, or only one of them.
 
-    Such columns are distinguished by their order, so one would get the values of the other.
+    DuckDB distinguishes such columns only by their order, so the values of `id` in one file would end up in `ID`.
     """
     # For each lower-case name: every sequence of spellings that occurs, with the first file that has that sequence.
     variants = defaultdict[str, dict[tuple[str, ...], str]](dict)
@@ -31,6 +35,7 @@ def check_spellings(names_by_file: Mapping[str, Iterable[str]]) -> None:
         for lowered, sequence in spellings.items():
             variants[lowered].setdefault(tuple(sequence), file)
     for file_of in variants.values():
+        # Different spellings are harmless while each file has only one. So the file with the most spellings decides.
         most_varied, *others = sorted(file_of, key=lambda sequence: -len(set(sequence)))
         if others and len(set(most_varied)) > 1:
             other = others[0]

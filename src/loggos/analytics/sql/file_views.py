@@ -5,7 +5,8 @@ DuckDB's own readers guess types from a sample, and cast all files to the column
 A *reference* is a place in a statement's text that names files, such as 'sales.csv' or read_csv(…). A *call* is a reference whose
 arguments have been evaluated. A reference whose arguments are not constants is *late*, and stays with DuckDB's reader.
 
-listing.py finds the files. text_files/ reads CSV and JSON, and parquet_files.py reads Parquet.
+The SQL session passes each statement through `FileViews` before DuckDB runs it. `Listing` finds the files, `TextFiles` reads CSV
+and JSON, and `ParquetFiles` reads Parquet.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from loggos.client.errors import SqlError
 
 Parameters = Sequence[Any] | Mapping[str, Any] | None
 
+# DuckDB accepts several names for some options of its readers. Each is mapped to the one name that Loggos uses.
 _SYNONYMS: Final = {
     **dict.fromkeys(("sep", "separator", "delimiter"), "delim"),
     **dict.fromkeys(("dtypes", "column_types"), "types"),
@@ -43,11 +45,16 @@ _SYNONYMS: Final = {
 }
 _GUESSES: Final = "so DuckDB guesses the layout, the types and the order of day and month from a sample"
 _RISKS: Final = {"csv": _GUESSES, "json": _GUESSES, "parquet": "so DuckDB casts all files to the columns of the first"}
+# Matches the start of a statement that stores a query to run it later: PREPARE, or CREATE of a view, macro or function.
 _SAVES_QUERY: Final = re.compile(r"prepare |create (?:or replace )?(?:temp\w* )?(?:recursive )?(?:view|macro|function) ")
 
 
 class FileViews:
-    """The views of one session's files. Call `rewrite`, `define` and `end_statement` for each statement."""
+    """The views of one SQL session's files.
+
+    For each statement, call `rewrite`, then `define` for each view, `commit` if the statement has succeeded, and finally
+    `end_statement`. A session that `is_confined` may open only the cluster's files, and no local or S3 ones.
+    """
 
     def __init__(self, database: Any, files: ClusterFiles, warn: Callable[[str], None], *, is_confined: bool) -> None:
         self._database = database
@@ -55,7 +62,7 @@ class FileViews:
         self._listing = Listing(database, files, warn, is_confined=is_confined)
         self._text_files = TextFiles(database, files, self._listing, warn, is_confined=is_confined)
         self.late_paths = LatePaths(database, warn)
-        self._calls: dict[TableName, Call] = {}
+        self._calls: dict[TableName, Call] = {}  # the call that each view stands for
         self._parquet: list[tuple[Call, ParquetFiles]] = []  # the Parquet files that the running statement reads
         self._cancelled = threading.Event()  # is set to cancel the running statement
 
@@ -64,7 +71,7 @@ class FileViews:
         return table in self._calls
 
     def commit(self) -> None:
-        """Complete the uploads of a statement that has succeeded. Raises SqlError."""
+        """Complete the uploads to S3 of a statement that has succeeded, such as COPY TO. Raises SqlError."""
         self._listing.commit()
 
     def end_statement(self) -> None:
@@ -85,14 +92,19 @@ class FileViews:
         return self._rewrite(statement, parameters, is_saved=is_saved)
 
     def define(self, view: TableName, usage: Usage, context: Context) -> JsonOrigin | None:
-        """Define a view, or return the origin from which the caller defines it. Raises SqlError."""
+        """Define one of the views that `rewrite` has returned, and return None. Raises SqlError.
+
+        For JSON files, the result can instead be a JsonOrigin, a source of their records from which the caller defines the view.
+        `usage` says what the statement needs of the view.
+        """
         self._database.execute(f"CREATE SCHEMA IF NOT EXISTS {view.schema}")
         call = self._calls[view]
         files = self._find(call)
         if not files:
             raise SqlError(f"no file matches {call.patterns}: check the path")
         if format_of(call.function) != "parquet":
-            is_csv = format_of(call.function) == "csv"  # DuckDB's reader would find a column in an empty file.
+            # Empty CSV files are left out unless all are empty, because DuckDB's reader would find a column in an empty file.
+            is_csv = format_of(call.function) == "csv"
             paths = [path for path, size in files if size != 0 or not is_csv]
             return self._text_files.define(view, call, paths or [path for path, _ in files], usage, context)
         query = self._parquet_files(call).query(usage.words)
@@ -105,6 +117,7 @@ class FileViews:
         `is_saved` means that the statement saves its query for later, as CREATE VIEW does.
         """
         references = list(find_references(statement))
+        # Replacing a reference removes its parameters, which would shift the later "?". So all parameters get numbers first.
         has_parameters = any(re.search("[?$]", statement[each.start : each.end]) for each in references)
         if has_parameters and parameters and not isinstance(parameters, Mapping):
             statement = number_parameters(statement)
@@ -128,16 +141,20 @@ class FileViews:
     def _replacement(self, call: Call, reference: Reference, statement: str, *, is_saved: bool) -> tuple[str, list[TableName]]:
         """Return the SQL that takes the place of a reference, or "" if it stays, and the views in that SQL."""
         format = format_of(call.function)
+        # WITH ORDINALITY numbers the rows of a table function, and cannot follow a view.
         has_ordinality = words_of(statement[reference.end :])[:2] == ["with", "ordinality"]
         if format and not self._find(call):
             self._check_none_hidden(call)
-            return "", []  # DuckDB reports that, unless the name is also a table's.
+            # No file matches. DuckDB reports that itself, unless the name is also a table's.
+            return "", []
+        # Parquet files with one schema need no view. `direct` is then a call of DuckDB's own reader with the listed files.
         direct = self._parquet_files(call).direct_call() if format == "parquet" else None
         if direct:
             names_one_file = [path for path, _ in self._find(call)] == [call.patterns]
             if names_one_file and not re.search(r"[=*?\[]", call.patterns):  # neither a partition folder nor a wildcard
                 return "", []
-            needs_view = is_saved or _uses_alias(reference, statement)  # A saved query must find the files again.
+            # A saved query must list the files again on each run, and only a view can be referred to by the file's name.
+            needs_view = is_saved or _uses_alias(reference, statement)
             if has_ordinality or not needs_view:
                 return direct, []
         if has_ordinality and format == "parquet":
@@ -147,6 +164,7 @@ class FileViews:
         if has_ordinality:
             self._warn(f"WITH ORDINALITY needs DuckDB's own reader, {_GUESSES}: use row_number() OVER ()")
             return "", []
+        # A call without a format is one of `query` or `query_table`, whose argument is SQL text or a table's name.
         return self._view(call, reference.alias) if format else self._quoted_query(call, is_saved=is_saved)
 
     def _late_call(self, reference: Reference) -> str:
@@ -168,10 +186,15 @@ class FileViews:
         return f"{view.schema}.{quote_name(view.name)}", [view]
 
     def _quoted_query(self, call: Call, *, is_saved: bool) -> tuple[str, list[TableName]]:
-        """Return a call of `query` or `query_table` as a subquery, and the views in it."""
+        """Rewrite the references inside a call of DuckDB's `query('SELECT …')` or `query_table('name')`.
+
+        Return a subquery that replaces the call, and the views in that subquery. The subquery is "" if the call can stay.
+        """
         text = str(call.patterns)
         if call.function == "query_table":
             names = call.patterns if isinstance(call.patterns, list) else [text]
+            # The second argument of `query_table` says whether columns are matched by name. It is parsed as an option named
+            # "true".
             union = " UNION ALL BY NAME " if "true" in call.options else " UNION ALL "
             text = union.join(f"FROM {literal(name)}" for name in names)
         if not any(find_references(text)):
@@ -198,7 +221,7 @@ class FileViews:
         return Call(reference.function, patterns, options)
 
     def _find(self, call: Call) -> Files:
-        """Return the call's files, or none if a pattern has no match."""
+        """Return the path and size of each of the call's files, or [] if a pattern has no match and `allow_empty` is off."""
         by_pattern = [self._listing.find(pattern, format_of(call.function)) for pattern in call.each_pattern()]
         if not all(by_pattern) and not call.options.get("allow_empty"):
             return []
@@ -211,9 +234,11 @@ class FileViews:
                 raise SqlError(f"{pattern} matches only names that begin with _ or a dot: write that character in the pattern")
 
     def _parquet_files(self, call: Call) -> ParquetFiles:
+        """Return the Parquet files of a call. They are cached for the statement, so that their footers are read only once."""
         for known, files in self._parquet:
             if known == call:
                 return files
+        # `alike` finds the files that have equal schemas, so that only one footer of each schema is parsed.
         alike = partial(representatives, self._listing, cancelled=self._cancelled)
         files = ParquetFiles(self._database, self._find(call), call.options, self._warn, alike)
         self._parquet.append((call, files))

@@ -1,7 +1,8 @@
-"""Checks the Parquet files of a call whose path is known only when DuckDB runs it, such as a macro's parameter.
+"""Checks the files of a `read_parquet` call whose path is *late*: known only when DuckDB runs it, as in a macro.
 
-No view can replace such a call, so DuckDB's reader gets the files. The path first passes through a function, which stops the
-query if that reader would lose something.
+DuckDB's reader casts all files to the columns and types of the first, which can lose data. Loggos usually avoids that by
+replacing the call with a view, but a view needs a constant path. A late path is instead wrapped in an SQL function, which stops
+the query if DuckDB's reader would lose something.
 """
 
 from __future__ import annotations
@@ -15,11 +16,15 @@ from loggos.analytics.sql.references import Reference
 from loggos.client.errors import SqlError
 
 _FUNCTION: Final = "loggos_checked_parquet"
-_OWN_SCHEMA_OPTIONS: Final = ("schema", "encryption_config")  # With these, the footers do not show the columns.
+# With these options, the files' footers do not show which columns are read, so the files cannot be compared.
+_OWN_SCHEMA_OPTIONS: Final = ("schema", "encryption_config")
 
 
 class LatePaths:
-    """The function that checks a path. `failure` is the error that it raised last, of which DuckDB keeps only the text."""
+    """Registers the SQL function that checks a path, and inserts that function into calls.
+
+    `failure` is the error that the function raised last. It is kept here because DuckDB passes on only an error's text.
+    """
 
     def __init__(self, database: Any, warn: Callable[[str], None]) -> None:
         self.failure: SqlError | None = None
@@ -28,13 +33,15 @@ class LatePaths:
         database.create_function(_FUNCTION, self._check, ["VARCHAR", "BOOLEAN", "BOOLEAN"], "VARCHAR[]")
 
     def checked_call(self, reference: Reference) -> str | None:
-        """Return the call with a check of its path, or None if its options rule that out."""
+        """Return SQL for the call `reference` with its path wrapped in the check, or None if the call cannot be checked."""
         options = {name: value or "true" for name, value in reference.options.items()}
         by_name = options.get("union_by_name", "false")
         has_partitions = options.get("hive_partitioning", "true")
+        # These two options appear twice in the result. A "?" in them would become two parameters, of which one has no value.
         would_repeat_parameter = "?" in by_name + has_partitions
         if would_repeat_parameter or not options.keys().isdisjoint(_OWN_SCHEMA_OPTIONS):
             return None
+        # The path may be one string or a list. As JSON, both fit the function's one signature.
         paths = f"{_FUNCTION}(to_json({reference.paths})::VARCHAR, ({by_name})::BOOLEAN, ({has_partitions})::BOOLEAN)"
         arguments = [paths, *(f"{name} = {value}" for name, value in options.items())]
         return f"{reference.function}({', '.join(arguments)})"
@@ -45,7 +52,8 @@ class LatePaths:
         patterns = given if isinstance(given, list) else [given]
         options = {"union_by_name": by_name, "hive_partitioning": has_partitions}
         try:
-            with self._database.cursor() as cursor:  # The session's own connection is binding the statement.
+            # The check needs a connection of its own, because the session's connection is busy binding the statement.
+            with self._database.cursor() as cursor:
                 files = [(path, None) for (path,) in cursor.execute("FROM glob(?)", [patterns]).fetchall()]
                 loss = ParquetFiles(cursor, files, options, self._warn).loss_in_duckdb() if files else ""
             if loss:

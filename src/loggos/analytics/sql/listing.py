@@ -1,6 +1,11 @@
-"""Finds the files that a path, folder or pattern selects, as a job does, and opens them.
+"""Finds and opens the files that a path, folder or glob pattern in an SQL statement selects.
 
-Local disks, `loggos://` and `s3://` are listed by the same code. DuckDB lists any other URL, for which it needs an extension.
+The rules are those of Loggos's MapReduce jobs: folders are searched at any depth, and *hidden* names, which begin with "_" or
+".", are left out. Local disks, `loggos://` (the cluster's file system) and `s3://` are listed by the same code. DuckDB lists any
+other URL, for which it needs an extension.
+
+DuckDB takes every path for a pattern, so `for_duckdb` escapes the found paths. A local path that cannot be escaped gets an
+*alias*: a `loggos://` URL that begins with COPY_PREFIX, under which `ClusterFiles` serves the local file to DuckDB.
 """
 
 from __future__ import annotations
@@ -22,12 +27,12 @@ from loggos.base.fs_glob import ANY_DEPTH, FileInfo, glob_entries
 from loggos.client.errors import SqlError
 from loggos.lib.tabular.datasets import is_data
 
-Sizes = Mapping[str, int | None]  # of files by path, as far as they are known
+Sizes = Mapping[str, int | None]  # the size of each file in bytes, by path, or None if it is unknown
 Files = Sequence[tuple[str, int | None]]  # paths and sizes. A file is repeated for each pattern that selects it.
 
-COMPRESSIONS: Final = r"(?:\.(?:gz|zst|bz2|xz|zip|lz4))?"
-SUFFIXES: Final = {"csv": "csv|tsv", "json": "json|jsonl|ndjson", "parquet": "parquet"}  # by format
-_KINDS: Final = {stat.S_IFDIR: "directory", stat.S_IFREG: "file"}  # as fsspec calls them
+COMPRESSIONS: Final = r"(?:\.(?:gz|zst|bz2|xz|zip|lz4))?"  # a regular expression for an optional suffix of compression
+SUFFIXES: Final = {"csv": "csv|tsv", "json": "json|jsonl|ndjson", "parquet": "parquet"}  # a regular expression for each format
+_KINDS: Final = {stat.S_IFDIR: "directory", stat.S_IFREG: "file"}  # fsspec's names for the types of entries
 
 
 class Listing:
@@ -42,7 +47,7 @@ class Listing:
         self._warn = warn
         self._s3 = None if is_confined else S3Choice(database)
         self._is_confined = is_confined
-        self._found: dict[tuple[str, str], Sizes] = {}
+        self._found: dict[tuple[str, str], Sizes] = {}  # the results of `find`, by pattern and format
 
     def begin_statement(self, statement: str) -> None:
         """Note whether a statement that is about to run changes how `s3://` URLs are read."""
@@ -72,11 +77,12 @@ class Listing:
                 self._found[pattern, format] = self._find(pattern, format)
             except OSError as error:
                 raise SqlError(f"cannot list {pattern}: {_reason(error)}") from None
+            # Register the aliases, so that DuckDB can open those files.
             self._files.copies.update({for_duckdb(path): path for path in self._found[pattern, format] if needs_alias(path)})
         return self._found[pattern, format]
 
     def found_by_duckdb(self, pattern: str) -> list[str]:
-        """Return the files that DuckDB's own glob finds. It refuses what the session may not read."""
+        """Return the files that DuckDB's own glob finds. DuckDB raises an error for paths that the session may not read."""
         return [path for (path,) in self._database.execute("FROM glob(?)", [pattern]).fetchall()]
 
     def can_open(self, path: str) -> bool:
@@ -84,7 +90,7 @@ class Listing:
         return "://" not in path or path.startswith(("loggos://", "file://")) or self._is_in_s3(path)
 
     def is_listed_file(self, path: str) -> bool:
-        """Return whether a path that `find` has returned is a file that `open` can read, and no pipe. Any thread may ask."""
+        """Return whether a path from `find` is a regular file that `open` can read, unlike a pipe. This method is thread-safe."""
         if "://" not in path:
             return os.path.isfile(path)
         return path in self._files.listed or (self._s3 is not None and path in self._s3.files.listed)
@@ -103,11 +109,13 @@ class Listing:
         return file
 
     def _is_in_s3(self, path: str) -> bool:
+        """Return whether a path is an S3 URL that Loggos reads itself with s3fs, and does not leave to DuckDB's extension."""
         if self._s3 is None or not path.startswith(S3_SCHEMES):
             return False
         return path in self._s3.files.listed or self._s3.uses_s3fs()
 
     def _find(self, pattern: str, format: str) -> Sizes:
+        """List a pattern without the cache: in the cluster, in S3, or else on the local disk or through DuckDB."""
         if pattern.startswith("loggos://"):
             fs, path = self._files.resolve(pattern)
             found = self._search(nullcontext(fs), path, "loggos://", format)
@@ -119,10 +127,12 @@ class Listing:
             self._s3.files.listed.update(found)
         else:
             path = os.path.expanduser(pattern.removeprefix("file://"))
+            # Only DuckDB can list other URLs, and resolve a path against the folders in its setting `file_search_path`.
             if not self.can_open(pattern) or self._setting("file_search_path"):
                 return dict.fromkeys(self.found_by_duckdb(pattern))
             self._check_allowed(pattern)
-            # DuckDB refuses this if its local file system is disabled. A path without a pattern saves it a second listing.
+            # This glob raises an error if the session has disabled DuckDB's local file system. It gets only the part before the
+            # first wildcard, so that the files are not listed twice. If it returns `path` itself, that is a single file.
             if self.found_by_duckdb(_fixed_part(_LocalDisk, path)) == [path]:
                 return {path: None}
             found = self._search_locally(path, format)
@@ -137,7 +147,11 @@ class Listing:
             self.found_by_duckdb(pattern)
 
     def _search_locally(self, path: str, format: str) -> dict[str, FileInfo]:
-        """Return local files by names that begin as `path` does, since the column `filename` shows them."""
+        """Return the local files that `path` selects.
+
+        The search uses the real, absolute path. The results begin as the user has written `path`, because the column `filename`
+        shows them.
+        """
         fs = _LocalDisk
         given = _fixed_part(fs, path)
         given_prefix = posixpath.join(given, "")
@@ -154,8 +168,10 @@ class Listing:
             levels = list(filter(None, path.removeprefix(fixed).split("/")))
             found = {scheme + info["name"]: info for info in _files_below(fs, fixed, levels, hidden, self._warn)}
         for name in hidden:
-            if _has_suffix(name, format) and not name.startswith("._"):  # macOS keeps a file's attributes in those.
+            # A name that begins with "._" needs no warning, since macOS keeps another file's attributes there.
+            if _has_suffix(name, format) and not name.startswith("._"):
                 self._warn(f"{name} below {scheme}{fixed} is left out, because it begins with {name[0]}: name it to read it")
+        # `levels` are the path's components from the first wildcard on. Without any, the path names a folder or one file.
         return found if levels else self._without_other_formats(found, format)
 
     def _without_other_formats(self, found: dict[str, FileInfo], format: str) -> dict[str, FileInfo]:
@@ -169,7 +185,7 @@ class Listing:
 
 
 class _LocalDisk:
-    """What `glob_entries` needs of a file system. fsspec's own takes several times as long for each entry."""
+    """The part of fsspec's interface that `glob_entries` needs, for the local disk. fsspec's own is several times slower."""
 
     protocol = "file"
     exists = staticmethod(os.path.exists)
@@ -210,7 +226,10 @@ def from_duckdb(name: str) -> str:
 
 
 def needs_alias(path: str) -> bool:
-    """Return whether DuckDB can open a local file only through ClusterFiles. In a pattern, it takes a backslash for a slash."""
+    """Return whether a local path has both a wildcard character and a backslash.
+
+    Escaping would make such a path a pattern, in which DuckDB takes a backslash for a slash.
+    """
     return "\\" in path and "://" not in path and glob.has_magic(path)
 
 
@@ -226,7 +245,10 @@ def _fixed_part(fs: Any, path: str) -> str:
 
 
 def _files_below(fs: Any, fixed: str, levels: list[str], hidden: list[str], warn: Callable[[str], None]) -> Iterator[FileInfo]:
-    """Yield the files that match `levels` below the path `fixed`, and those in matching folders. Add other names to `hidden`."""
+    """Yield the files below the path `fixed` that match `levels`, which has one glob for each level of folders.
+
+    A matching folder yields all its files. The hidden names that are skipped are appended to `hidden`.
+    """
 
     def accept(name: str) -> bool:
         is_accepted = is_data(name, levels, has_partitions=True)

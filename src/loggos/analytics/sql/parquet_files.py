@@ -1,6 +1,12 @@
-"""Reads a set of Parquet files as one table, whose columns are matched by name and have the types of parquet_types.py.
+"""Builds the SQL that reads a set of Parquet files as one table, even if their schemas differ.
 
-The footers of all files are compared first. Files with equal schemas form a group, which DuckDB reads in one scan.
+DuckDB's own reader casts all files to the columns of the first, which can lose data. Here the footers of all files are compared
+first. Files with equal schemas form a *group*, which DuckDB reads in one scan. The groups' columns are matched by name, converted
+to a common type by `Combiner`, and joined with UNION ALL.
+
+A *partition* is a column that comes from folders such as `year=2026`. A *virtual column*, such as `filename`, says where a row
+comes from. A *duration* is stored in Parquet as a plain integer, with its unit only in the file's Arrow metadata, so files with
+different units count as different schemas.
 """
 
 from __future__ import annotations
@@ -20,7 +26,8 @@ from loggos.analytics.sql.partitions import HIVE_OPTIONS, Partition, one_of_each
 from loggos.analytics.sql.statements import call_sql, literal, quote_name, select_sql
 from loggos.lib.tabular.datasets import partition_folders
 
-# Returns a row for each file, whose columns are the fields of _Footer.
+# Returns a row for each file, whose columns are the fields of _Footer. DuckDB's decimals have at most 38 digits, and an INT64
+# without a logical type may be a duration.
 _SCHEMAS: Final = """
     SELECT file_name, list(
         (name, type, repetition_type, num_children, converted_type, scale, precision, logical_type, duckdb_type)::VARCHAR
@@ -30,9 +37,11 @@ _SCHEMAS: Final = """
     list((name, num_children) ORDER BY column_id)
     FROM parquet_schema(?) GROUP BY file_name
 """
+# These options of `read_parquet` are implemented here, and are not passed on to the scans.
 _HANDLED_OPTIONS: Final = ("filename", "union_by_name", *HIVE_OPTIONS)
 _INTEGERS: Final = {f"{sign}{size}" for sign in ("", "U") for size in ("TINYINT", "SMALLINT", "INTEGER", "BIGINT")}
-_PLAIN_FOLDER: Final = re.compile(r"\w+=[^=?\\\n]+")  # DuckDB's parser differs from ours on others
+# Matches the names of partition folders that DuckDB parses in the same way as Loggos.
+_PLAIN_FOLDER: Final = re.compile(r"\w+=[^=?\\\n]+")
 
 
 class _Footer(NamedTuple):
@@ -82,12 +91,16 @@ class ParquetFiles:
         self._paths = [path for path, size in files if size != 0] or [path for path, _ in files]
         if empty := {path for path, _ in files} - set(self._paths):
             warn(f"{len(empty):,} file(s) such as {min(empty)} are left out, because they have 0 bytes")
-        self._units: dict[str, dict[str, str]] = {}  # of durations, by path and column
+        self._units: dict[str, dict[str, str]] = {}  # the unit of each duration, by path and column
         self._groups = [self._describe(paths) for paths in self._paths_by_schema()]
         self._partitions = partitions_of(self._paths, options)
 
     def direct_call(self) -> str | None:
-        """Return a call of DuckDB's reader, if that alone reads the files rightly. Unlike a view, it has virtual columns."""
+        """Return SQL that calls DuckDB's own reader, or None if that reader would not read these files correctly.
+
+        The reader needs one schema, plain partitions, and paths that it can open directly. It is preferred to a view because it
+        has all virtual columns.
+        """
         if len(self._groups) > 1 or not self._has_plain_partitions() or any(map(needs_alias, self._paths)):
             return None
         options = {name: value for name, value in self._options.items() if name not in HIVE_OPTIONS}
@@ -97,7 +110,7 @@ class ParquetFiles:
         return call_sql("read_parquet", list(map(for_duckdb, self._paths)), options)
 
     def loss_in_duckdb(self) -> str:
-        """Return a difference between the files for which DuckDB's own reader may change or drop values, or "" if none is."""
+        """Describe a difference between the files that may make DuckDB's own reader change or drop values, or return ""."""
         folders = {fold_case(partition.name) for partition in self._partitions}
         first_names = set(map(fold_case, self._groups[0].types))
         seen: dict[str, tuple[str, str]] = {}  # the first path and type of each column
@@ -111,7 +124,8 @@ class ParquetFiles:
                     return f"{path} has the column {name}, which {self._paths[0]} lacks"
                 described = self._units.get(path, {}).get(name) or str(kind)
                 other_path, other = seen.setdefault(folded, (path, described))
-                are_integers = {described, other} <= _INTEGERS  # DuckDB's cast fails instead of changing one.
+                # Different integer types are safe, because DuckDB's cast between them fails instead of changing a value.
+                are_integers = {described, other} <= _INTEGERS
                 if described != other and not are_integers:
                     return f"{name} is {other} in {other_path}, but {described} in {path}"
         return ""
@@ -123,7 +137,11 @@ class ParquetFiles:
         return bool(self._database.execute(f"SELECT 1 FROM {self._scan(group.paths)} WHERE {condition} LIMIT 1").fetchall())
 
     def query(self, words: Collection[str]) -> str:
-        """Return a query for the rows. It has a virtual column, such as `filename`, if the statement's `words` name it."""
+        """Return a query for the rows. It has a virtual column, such as `filename`, if the statement's `words` name it.
+
+        The query has one SELECT for each group, which converts the group's columns to the common types, and has NULL for the
+        columns that the group lacks.
+        """
         expressions = [self._expressions(group) for group in self._groups]
         sources = [self._sources(group, of_group) for group, of_group in zip(self._groups, expressions, strict=True)]
         combiner = Combiner(self._database, self._warn, allows_text=bool(self._options.get("union_by_name")))
@@ -144,9 +162,12 @@ class ParquetFiles:
         return " UNION ALL ".join(selects)
 
     def _paths_by_schema(self) -> list[list[str]]:
-        if "schema" in self._options:  # It states the columns, and DuckDB finds them by their field ids.
+        """Return the paths of each group of files with equal schemas."""
+        # The option `schema` states the columns, and DuckDB finds them in every file by their field ids.
+        if "schema" in self._options:
             return [self._paths]
-        if "encryption_config" in self._options:  # parquet_schema takes no key.
+        # DuckDB's `parquet_schema` accepts no key, so each encrypted file is opened with the reader instead.
+        if "encryption_config" in self._options:
             schemas = {path: str(self._describe([path]).types) for path in self._paths}
         else:
             schemas = self._read_schemas()
@@ -156,7 +177,10 @@ class ParquetFiles:
         return list(groups.values())
 
     def _read_schemas(self) -> dict[str, str]:
-        """Return a text for each path that is equal for files with equal schemas. Raises SqlError if their names are unclear."""
+        """Return a text for each path that is equal for files with equal schemas, and record the units of durations.
+
+        Raises SqlError if names that differ only in case, such as `id` and `ID`, make it ambiguous which columns match.
+        """
         paths = list(dict.fromkeys(self._paths))
         alike = self._representatives(paths) if self._representatives and len(paths) > 1 else {path: path for path in paths}
         rows = self._database.execute(_SCHEMAS, [list(map(for_duckdb, dict.fromkeys(alike.values())))]).fetchall()
@@ -167,16 +191,19 @@ class ParquetFiles:
         by_schema = {footer.schema: footer for footer in footers}
         check_spellings({footer.path: dotted_names(footer.elements) for footer in by_schema.values()})
         with_integers = [footer.path for footer in footers if footer.may_have_durations]
+        # Units can differ only if at least two files may have durations.
         if len(with_integers) > 1:
             self._units = duration_units(self._database, with_integers)
         schemas = {footer.path: f"{footer.schema} {self._units.get(footer.path, {})}" for footer in footers}
         return {path: schemas.get(other, other) for path, other in alike.items()}
 
     def _describe(self, paths: list[str]) -> _Group:
+        """Return the group of these paths, with the column types that DuckDB finds in the first file."""
         relation = self._database.sql(f"SELECT * EXCLUDE ({FILE}) FROM {self._scan(paths[:1])}")
         return _Group(paths, dict(zip(relation.columns, relation.types, strict=True)))
 
     def _scan(self, paths: list[str]) -> str:
+        """Return SQL that reads only the stored columns of these files, and each row's path as the column FILE."""
         options = self._scan_options | {"hive_partitioning": False, "filename": FILE}
         return call_sql("read_parquet", list(map(for_duckdb, paths)), options)
 
@@ -205,11 +232,13 @@ class ParquetFiles:
         return columns
 
     def _is_text_in_a_file(self, partition: Partition) -> bool:
+        """Return whether some file stores a text column with the partition's name. The folders' values are then text too."""
         folded = fold_case(partition.name)
         types = (kind for group in self._groups for name, kind in group.types.items() if fold_case(name) == folded)
         return any(kind.id == "varchar" for kind in types)
 
     def _sources(self, group: _Group, expressions: Mapping[str, _Expression]) -> dict[str, Source]:
+        """Describe each of a group's columns for the `Combiner`: an example file, the type, a query for the values, the unit."""
         scan = self._scan(group.paths)
         path = group.paths[0]
         units = self._units.get(path, {})
@@ -224,7 +253,11 @@ class ParquetFiles:
         return dict(sorted(columns.items(), key=lambda column: fold_case(column[0]) not in stored))
 
     def _virtual_columns(self, words: Collection[str], taken: Collection[str]) -> dict[str, str]:
-        """Return SQL for the virtual columns that the statement or the option `filename` asks for. A stored name is `taken`."""
+        """Return SQL, by name, for the virtual columns that the statement's `words` or the option `filename` ask for.
+
+        `taken` has the names of the real columns, which hide the virtual ones.
+        """
+        # DuckDB opens a path that it cannot escape under an alias with COPY_PREFIX, which the user must not see.
         path = f"replace({FILE}, '{COPY_PREFIX}', '')" if any(map(needs_alias, self._paths)) else FILE
         known = {"filename": path, "file_row_number": "file_row_number"}
         if "file_index" in words:

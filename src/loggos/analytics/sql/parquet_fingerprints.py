@@ -1,6 +1,9 @@
 """Finds the Parquet files that have the same schema by comparing bytes, so that DuckDB parses the footer of only one of them.
 
-A footer is a struct in Thrift's compact protocol. It begins with the schema, and has pairs of keys and values near its end.
+This speeds up SQL queries over many files. A file's *fingerprint* has the parts of its footer that determine its columns: the
+schema's bytes, the units of durations in the Arrow metadata, and the metadata of geometries.
+
+A footer is a struct in Thrift's compact protocol. It starts with the schema, and has pairs of keys and values near its end.
 Nothing here needs to understand a schema: files whose bytes differ, or cannot be read, are each left to DuckDB.
 """
 
@@ -20,18 +23,19 @@ from loggos.analytics.sql.parquet_footers import units_in
 
 _MAGIC: Final = b"PAR1"
 _TRAILER_BYTES: Final = 8  # the footer's length, and the magic
-_LOCAL_TAIL_BYTES: Final = 8 << 10  # read at once, in the hope that they hold the footer
-_REMOTE_TAIL_BYTES: Final = 64 << 10  # more, because a second read is another request
-_REMOTE_READS: Final = 8  # at a time
-_SCHEMA_FIELD: Final = 2  # of FileMetaData
+_LOCAL_TAIL_BYTES: Final = 8 << 10  # This much of a file's end is read at once, in the hope that it holds the whole footer.
+_REMOTE_TAIL_BYTES: Final = 64 << 10  # larger for a remote file, where a second read costs another request
+_REMOTE_READS: Final = 8  # the remote files that are read in parallel
+_SCHEMA_FIELD: Final = 2  # the id of the field with the schema in FileMetaData, the footer's struct
 _STOP, _TRUE, _FALSE, _BYTE, _I16, _I32, _I64, _DOUBLE, _BINARY, _LIST, _SET, _MAP, _STRUCT = range(13)  # Thrift's types
+# The sizes of the values that have a fixed size. A boolean is stored in its field's header.
 _FIXED_BYTES: Final = {_TRUE: 0, _FALSE: 0, _BYTE: 1, _DOUBLE: 8}
-_LONG_LIST: Final = 15  # in place of a length, which then follows
-_NEXT_BINARY: Final = 0x10 | _BINARY  # the header of a field whose id is one more than the last
+_LONG_LIST: Final = 15  # In a list's header, this length means that the real length follows as a varint.
+_NEXT_BINARY: Final = 0x10 | _BINARY  # the header of a binary field whose id is the previous field's plus 1
 
 
 def representatives(listing: Listing, paths: Sequence[str], cancelled: threading.Event) -> dict[str, str]:
-    """Return for each path the first one that certainly has the same columns, types and units of durations."""
+    """Map each path to the first of `paths` that certainly has the same schema, which may be the path itself."""
     reader = _Fingerprints(listing, cancelled)
     if any("://" in path for path in paths):
         with ThreadPoolExecutor(_REMOTE_READS) as pool:
@@ -71,6 +75,7 @@ class _Fingerprints:
         if not schema or not footer.startswith(schema):
             reader = _Thrift(footer)
             reader.skip_struct(last_field=_SCHEMA_FIELD)
+            # The result is kept, because the next file usually starts with the same bytes, and then needs no parsing.
             schema = self._last_schema = footer[: reader.position]
         return schema
 
@@ -90,7 +95,11 @@ def _read_footer(file: IO[bytes], tail_bytes: int) -> bytes:
 
 
 def _value_of(footer: bytes, key: bytes) -> bytes:
-    """Return the value of a key, or b"". Raises ValueError if the key's bytes occur twice, as one is then something else."""
+    """Return the value of a key in the footer's metadata, or b"" if the key is absent.
+
+    The key is found by searching for its bytes. Raises ValueError if they occur twice, since one match is then not the key.
+    """
+    # A pair is encoded as the key's length, the key, the header of the value's field, the value's length, and the value.
     marker = bytes([len(key), *key, _NEXT_BINARY])
     start = footer.find(marker)
     if start < 0:

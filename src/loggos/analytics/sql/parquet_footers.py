@@ -1,4 +1,7 @@
-"""Reads what the footers of Parquet files say about their columns, and DuckDB's types leave out."""
+"""Reads two facts from Parquet footers that DuckDB's column types leave out: exact names, and the units of durations.
+
+An SQL query over several files needs both to decide whether the files' columns can be combined.
+"""
 
 from __future__ import annotations
 
@@ -11,12 +14,16 @@ import pyarrow as pa
 
 from loggos.analytics.sql.listing import for_duckdb, from_duckdb
 
+# Returns each distinct Arrow schema that is embedded in the files, with the files that have it.
 _ARROW_SCHEMAS: Final = "SELECT value, list(file_name) FROM parquet_kv_metadata(?) WHERE key = 'ARROW:schema' GROUP BY value"
-_DURATION: Final = re.compile(r"duration\[\w+\]")
+_DURATION: Final = re.compile(r"duration\[\w+\]")  # matches an Arrow type such as duration[ms]
 
 
 def dotted_names(elements: Sequence[tuple[str, int | None]]) -> list[str]:
-    """Return the full name of each column and member. `elements` are a schema's names and numbers of children, depth first."""
+    """Return the full name of each column and nested member, such as "address" and "address.city".
+
+    `elements` is a Parquet schema as the footer has it: the name and the number of children of each node, depth first.
+    """
     remaining = iter(elements)
 
     def below(prefix: str, count: int | None) -> Iterator[str]:
@@ -25,6 +32,7 @@ def dotted_names(elements: Sequence[tuple[str, int | None]]) -> list[str]:
             yield prefix + name
             yield from below(f"{prefix}{name}.", children)
 
+    # The first element is the root, whose children are the columns.
     _, columns = next(remaining)
     return list(below("", columns))
 
@@ -46,5 +54,6 @@ def units_in(arrow_schema: bytes) -> dict[str, str]:
         schema = pa.ipc.read_schema(pa.py_buffer(base64.b64decode(arrow_schema)))
     except (ValueError, OSError, pa.ArrowException):  # Without a valid Arrow schema, the integers have no unit.
         return {}
+    # A nested column can contain several durations, whose types are joined into one text.
     units = {field.name: ", ".join(_DURATION.findall(str(field.type))) for field in schema}
     return {name: unit for name, unit in units.items() if unit}

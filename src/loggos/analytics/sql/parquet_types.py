@@ -3,6 +3,10 @@
 DuckDB casts every file to the types of the first, so 2.5 can become 2. Its `union_by_name` rounds too, as with a long integer
 beside a double. Here a value either keeps its meaning, or stops the query that reads it. Structs, lists and maps are combined
 member by member. A file that has only NULLs in a place does not affect its type, since a writer had to make one up.
+
+A *source* is a column, or a member of one, in the files that share one schema. A *family* is a set of types that can be combined,
+such as all numbers. To *stop the query*, the generated SQL calls DuckDB's `error()` when it meets a value that cannot be
+converted.
 """
 
 from __future__ import annotations
@@ -29,7 +33,7 @@ _FAMILIES: Final = {  # Types of one family can be combined.
     **dict.fromkeys(("varchar", "uuid"), "text"),
     **{nested: nested for nested in ("struct", "list", "map")},
 }
-_DECIMAL_DIGITS: Final = 38
+_DECIMAL_DIGITS: Final = 38  # the most digits that DuckDB's DECIMAL holds
 _DOUBLE_INTEGER_MAX: Final = 1 << 53  # Beyond it, a double has gaps between the integers.
 
 
@@ -54,7 +58,10 @@ class Source(NamedTuple):
 
 
 class Combined(NamedTuple):
-    """The type of a column in all files. `convert` takes SQL for a value of one of its sources, and that source."""
+    """The common type of a column in all files, and the function that converts to that type.
+
+    `convert` takes an SQL expression and the source of its value, and returns the SQL for the converted value.
+    """
 
     type: Type
     convert: Callable[[str, Source], str]
@@ -69,7 +76,10 @@ class Combiner:
         self._allows_text = allows_text
 
     def combine(self, name: str, sources: Sequence[Source]) -> Combined:
-        """Return the common type of the column or member `name`. A duration in another unit than the first stops the query."""
+        """Return the common type of the column or member `name`, and the conversion to it.
+
+        Durations are integers to DuckDB, and are not converted. A duration whose unit differs from the first one stops the query.
+        """
         by_type = self._by_type(name, sources)
         first = next((source for source in sources if source.unit), sources[0])
 
@@ -86,7 +96,8 @@ class Combiner:
             return Combined(sources[0].type, lambda value, _: value)
         typed = [source for source in sources if source.type.id != "null"]
         is_nested_in_all = {_family(source.type) for source in typed} in ({"struct"}, {"list"}, {"map"})
-        if not is_nested_in_all:  # Sources that have only NULLs do not affect the type.
+        # Sources that have only NULLs do not affect the type. For nested types, that is decided later for each member.
+        if not is_nested_in_all:
             typed = [source for source in typed if self._has_values(source)] or typed[:1]
         texts = [source for source in typed if _family(source.type) == "text"]
         others = [source for source in typed if _family(source.type) != "text"]
@@ -102,6 +113,7 @@ class Combiner:
         def convert(value: str, source: Source) -> str:
             if source in related:
                 return combined.convert(value, source)
+            # This source has only NULLs.
             if source not in typed:
                 return f"CAST(NULL AS {combined.type})"
             return _refusal(value, combined.type, _error(name, source, related[0]))
@@ -152,6 +164,7 @@ def by_name(schemas: Sequence[dict[str, Source]]) -> dict[str, list[Source]]:
 
 
 def _family(kind: Type) -> str:
+    """Return the name of a type's family. JSON is kept apart from text, and an unlisted type is a family of its own."""
     return "JSON" if str(kind) == "JSON" else _FAMILIES.get(kind.id, str(kind))
 
 
@@ -164,6 +177,7 @@ def _scalar(name: str, sources: Sequence[Source]) -> Combined:
         if not exactness:
             return f"CAST({value} AS {target})"
         others = [other for other in sources if other.type != source.type]
+        # The error names a source that has caused the wider type, preferably one that has exactly that type.
         cause = next((other for other in others if other.type.id == target.id), others[0])
         error = _error(name, source, cause)
         return f"CASE WHEN {value} IS NULL OR {exactness} THEN TRY_CAST({value} AS {target}) ELSE {error} END"
@@ -172,7 +186,7 @@ def _scalar(name: str, sources: Sequence[Source]) -> Combined:
 
 
 def _widest(types: Sequence[Type]) -> Type:
-    """Return the type that holds most values of these types, which are of one family."""
+    """Return the type that holds as many as possible of the values of these types, which are of one family."""
     if len(set(map(str, types))) == 1:
         return types[0]
     ids = {kind.id for kind in types}
@@ -187,6 +201,7 @@ def _widest(types: Sequence[Type]) -> Type:
 
 
 def _widest_number(types: Sequence[Type]) -> str:
+    """Return the name of the common numeric type: DOUBLE if any is a float, else a wide enough integer or decimal type."""
     ids = {kind.id for kind in types}
     if not ids.isdisjoint(_FLOATS):
         return "DOUBLE"
@@ -217,8 +232,10 @@ def _exactness(value: str, source: Type, target: Type) -> str:
         return ""
     if target.id == "decimal" and _digits(source)[0] <= _digits(target)[0]:
         return ""
+    # A double holds every value of a small integer type. The values of a larger type are checked one by one.
     if target.id == "double" and source.id in _INTEGERS:
         return "" if 1 << _INTEGERS[source.id] < _DOUBLE_INTEGER_MAX else f"abs({value}::HUGEINT) <= {_DOUBLE_INTEGER_MAX}"
+    # In all other cases, a value is unchanged if it survives the round trip to the target type and back.
     converted = f"TRY_CAST({value} AS {target})"
     if target.id == "double":  # As a double, the decimal 0.1 is unchanged if that double is printed as 0.1.
         converted += "::VARCHAR"

@@ -1,7 +1,11 @@
-"""Makes columns of the folders such as `year=2026` in the paths of files.
+"""Makes SQL columns from Hive-style folders, such as `year=2026`, in the paths of the files that a query reads.
 
 DuckDB's own `hive_partitioning` replaces a file's column of the same name, and finds nothing unless all paths have the same
-folders. The columns here are expressions of a row's path, with which DuckDB still skips the files that a condition excludes.
+folders. The columns here are SQL expressions on the column FILE, which has each row's path. DuckDB can therefore still skip the
+files that a condition excludes.
+
+Names and values are percent-*encoded* in the paths. A column's type is inferred from its values, unless the user has *stated* it
+in the option `hive_types`.
 """
 
 from __future__ import annotations
@@ -40,9 +44,11 @@ class Partition:
     def text(self) -> str:
         """Return SQL for the value as text, which is NULL if the row's path has no such folder."""
         names = "|".join(map(re.escape, sorted(self.encoded_names)))
+        # The pattern finds the last folder with one of these names, and captures "=VALUE". Capturing the "=" distinguishes an
+        # empty value from a missing folder, for which the result is "". The next line turns "" into NULL, and drops the "=".
         folder = f"regexp_extract({FILE}, {quote_text(f'(?s)^(?:.*/)?(?:{names})(=[^/]*)/')}, 1)"
         encoded = f"substr(nullif({folder}, ''), 2)"
-        branches = []
+        branches = []  # The values are decoded here in Python. Each one that decoding changes gets a branch of a CASE.
         for spelling in sorted(self.encoded_values):
             value = partition_value(spelling)
             if value != spelling:
@@ -53,11 +59,16 @@ class Partition:
         """Return SQL for the value in the column's type."""
         if self.type == "VARCHAR":
             return self.text()
-        return f"CAST(nullif(nullif({self.text()}, ''), 'NULL') AS {self.type})"  # These occur only with a stated type.
+        # The values "" and "NULL" count as missing. They occur here only with a stated type, since the inferred one would be
+        # text.
+        return f"CAST(nullif(nullif({self.text()}, ''), 'NULL') AS {self.type})"
 
 
 def partitions_of(paths: Sequence[str], options: Mapping[str, Any]) -> list[Partition]:
-    """Return the partition columns of files by name, given the `options` of the call that reads them. Raises SqlError."""
+    """Return the partition columns of these files, sorted by name. `options` are those of the SQL call that reads them.
+
+    Raises SqlError if `hive_types` names a column that no folder has.
+    """
     if not options.get("hive_partitioning", True):
         return []
     partitions: dict[str, Partition] = {}

@@ -1,4 +1,7 @@
-"""The file system through which DuckDB reads and writes `s3://` URLs. It is s3fs, as in jobs, with the same settings.
+"""The fsspec file system through which DuckDB reads and writes `s3://` URLs in an SQL session.
+
+It wraps the library s3fs, which Loggos's MapReduce jobs use too, so both take the same AWS_* settings. `S3Choice` gives way to
+DuckDB's own extension httpfs if the user has set that up.
 
 DuckDB closes the files of a failed COPY as if they were whole. An upload is therefore completed only when its statement succeeds.
 """
@@ -20,7 +23,8 @@ from loggos.analytics.sql.statements import words_of
 from loggos.base.extras import are_installed, missing_extra
 
 S3_SCHEMES: Final = ("s3://", "s3a://")
-_READ_AHEAD_BYTES: Final = 1 << 20  # s3fs would fetch 50 MiB for a header line, or for one small column of Parquet
+# By default, s3fs would fetch 50 MiB just to read a header line, or one small column of a Parquet file.
+_READ_AHEAD_BYTES: Final = 1 << 20
 
 
 class S3Files(AbstractFileSystem):  # type: ignore[misc]
@@ -31,7 +35,8 @@ class S3Files(AbstractFileSystem):  # type: ignore[misc]
 
     def __init__(self) -> None:
         super().__init__()
-        self.listed: dict[str, dict[str, Any]] = {}  # the statement's files by URL, which need no further request to be found
+        # The attributes of the files that the caller has listed for the running statement, by URL. They save a request per file.
+        self.listed: dict[str, dict[str, Any]] = {}
         self._uploads: dict[str, Any] = {}  # the statement's files that await `commit`, by URL
 
     @cached_property
@@ -62,7 +67,7 @@ class S3Files(AbstractFileSystem):  # type: ignore[misc]
             raise OSError(f"cannot reach {url} ({error}): check AWS_ENDPOINT_URL and the other AWS_* variables") from None
 
     def open(self, path: str, mode: str = "rb", **_: Any) -> Any:
-        """Open an object."""
+        """Open an object. An object that is written becomes visible only at `commit`."""
         with self.explaining(path) as store:
             if mode == "rb":
                 return store.open(path, mode, block_size=_READ_AHEAD_BYTES)
@@ -103,6 +108,7 @@ class S3Files(AbstractFileSystem):  # type: ignore[misc]
         return self._type_of(path) == "directory"
 
     def _type_of(self, path: str) -> str:
+        """Return "file" or "directory", or "" if the path does not exist."""
         try:
             return str(self.info(path)["type"])
         except FileNotFoundError:
@@ -113,7 +119,7 @@ class S3Files(AbstractFileSystem):  # type: ignore[misc]
         return self.info(path)["LastModified"]
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> Any:
-        """List a prefix, which is empty after `mkdir`."""
+        """List the entries below a prefix. A missing prefix counts as empty, because `mkdir` creates nothing."""
         with self.explaining(path) as store, suppress(FileNotFoundError):
             return store.ls(path, detail)
         return []
@@ -133,6 +139,7 @@ class S3Files(AbstractFileSystem):  # type: ignore[misc]
 
     def mv(self, path1: str, path2: str, **_: Any) -> None:
         """Copy an object, and delete the original."""
+        # The source may be a pending upload, which must be complete before it can be copied.
         self.commit()
         with self.explaining(path1) as store:
             store.cp_file(path1, path2)
@@ -159,13 +166,14 @@ class S3Choice:
             self.uses_s3fs()
 
     def uses_s3fs(self) -> bool:
-        """Return whether s3fs serves the session, and make DuckDB follow that choice."""
+        """Return whether s3fs serves the session's `s3://` URLs. Once httpfs is set up, unregister s3fs from DuckDB for good."""
         if self._is_registered and self._has_httpfs_set_up():
             self._database.unregister_filesystem("s3")
             self._is_registered = False
         return self._is_registered
 
     def _has_httpfs_set_up(self) -> bool:
+        """Return whether httpfs is installed and should be used: the user has configured or loaded it, or s3fs is missing."""
         usable = "FROM duckdb_extensions() WHERE extension_name = 'httpfs' AND (installed OR loaded)"
         try:
             if not self._database.execute(usable).fetchall():

@@ -1,11 +1,13 @@
-"""What follows a schedule's backups to its store, so that a disaster loses little (docs/decisions/backups.md).
+"""Keeps the store of a backup schedule up to date between its backups, so that a disaster loses little data.
 
-An *interim backup* is a backup that the cluster takes by itself: hourly while files change, and at once for a database that no
-backup can recover as it is. The *tail* is the WAL that was archived after a backup. repository/tail.py has the layout of both.
+The *store* is the folder or bucket that holds the backups. It receives two things in between. The *tail* is the WAL that the
+PostgreSQL databases have archived since a backup. An *interim backup* is a backup that the cluster takes by itself: hourly while
+files change, and at once if the last backup and the tail cannot recover a database.
 
-A duty (duty.py) compares the node's state (survey.py) with what has been shipped (status.py), and starts steps (steps.py).
-archives.py reads a backup together with its tail, and restoring.py adds that to a restore.
+On each node, a background loop (duty.py) compares the cluster's state (survey.py) with what the store has (status.py), and starts
+child processes that copy the rest (steps.py). archives.py reads a backup together with its tail, and restoring.py adds the tail
+to a restore.
 
-An interim backup copies no volumes and closes no WAL segment, because both cost an application time, and closing a segment would
+An interim backup copies no volumes and closes no WAL segment. Both would slow down an application, and closing a segment would
 make an idle database write.
 """

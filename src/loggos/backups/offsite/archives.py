@@ -3,6 +3,10 @@
 A database's *archive* is a bucket in the cluster's file store. It has a folder for each *generation* of the database, with base
 backups, WAL segments and timeline history files. A backup holds the archive as it was at one moment. The *tail* is the WAL that
 was shipped to the backups' store after that moment. An *interim* backup is one that the cluster took between the regular ones.
+
+A database begins another generation when it is created, recovered or upgraded. A *key* is a file's path within the archive. A
+*drill* is a trial recovery that tests a backup. A backup's *manifest* lists its *pieces*, the stored objects with its data. The
+names of backups sort by time, and a *prune* deletes old backups.
 """
 
 from __future__ import annotations
@@ -37,7 +41,8 @@ from loggos.fleet.managed.names import ARCHIVE_PREFIX
 from loggos.fleet.managed.postgres.names import NAMESPACES, archive_bucket, namespace_of
 from loggos.operations.settings import SettingsStateMachine
 
-STAMP: Final = struct.Struct(">Q")  # begins a file of the tail: the time up to which it has all commits, or 0 if unknown
+# The header of each file of the tail: the Unix time in ms up to which the WAL has all commits, or 0 if that is unknown.
+STAMP: Final = struct.Struct(">Q")
 _MISSING: Final = "the next segment or timeline history is missing"
 
 
@@ -58,6 +63,7 @@ def latest_backup(repository: Repository, progress: Progress = no_progress) -> t
         try:
             manifest = repository.manifest(name)
             added = [piece for piece in manifest.pieces() if piece.sha256 not in shared]
+            # The verifier takes a manifest, so it gets one that lists only the added pieces.
             only_added = msgspec.structs.replace(manifest, state=added, partitions=[], blocks=[])
             problems = verifier.problems(only_added)
             if not problems:
@@ -65,7 +71,8 @@ def latest_backup(repository: Repository, progress: Progress = no_progress) -> t
         except StoreUnavailableError:
             raise
         except BackupError as error:
-            repository.check_passphrase()  # or a wrong one would look like damage
+            # This raises for a wrong passphrase, which would otherwise be reported as damage.
+            repository.check_passphrase()
             problems = [str(error)]
         warnings.append(f"the interim backup {name} cannot be restored: {problems[0]}")
     return repository.manifest(regular), warnings
@@ -80,7 +87,11 @@ class _Files(BackedUpFiles):
 
 
 class _Record(NamedTuple):
-    """What a backup's znodes say about a database: the generation in GENERATION_ZNODE, and the text of FLUSHED_ZNODE."""
+    """What a backup's znodes (its ZooKeeper data) say about a database.
+
+    `founded` is the database's current generation, or 0 if that is unknown. `flushed` is "GENERATION SEGMENT", and names the last
+    WAL segment that the database had completed for the backup. It is "" if there is none.
+    """
 
     database: str
     founded: int = 0
@@ -126,7 +137,8 @@ class StoredArchive:
         self.last_segment = ""
         self.until_ms = 0
         self.following: dict[TailFile, int] = {}  # the files of this archive's tail, with their stored sizes
-        self.known_ms: dict[str, int] = {}  # what the cluster had recorded as `Shipped.safe_ms`, by segment
+        # By segment, the time up to which the cluster had recorded that the WAL has all commits.
+        self.known_ms: dict[str, int] = {}
         self._files = files
         self._repository = repository
         entries = {path[1:]: node for path, node in files.walk(files.inode(f"/{bucket}"), "")}
@@ -136,6 +148,7 @@ class StoredArchive:
         self.generation = choose_generation(self.contents, record.founded)
         folders = {int(key): node.id for key, node in entries.items() if key.isdecimal() and isinstance(node, Directory)}
         self.folder = folders.get(self.generation, 0)  # the inode id of the generation's folder, by which the tail refers to it
+        # The inode ids of the folders of this generation and the earlier ones.
         self.folders = {folder for generation, folder in folders.items() if generation <= self.generation}
 
     def _read_from(self, key: str, start: int) -> bytes:
@@ -157,16 +170,21 @@ class StoredArchive:
         return _Fetched(until_ms, data[STAMP.size :])
 
     def _plan(self, segments: Iterable[str], histories: Mapping[str, bytes]) -> RecoveryPlan:
-        """Return the plan for the archive with these files of the tail. A plan does not read segments."""
+        """Return the base backup and WAL that a recovery would use if the archive also had these files of the tail.
+
+        Planning reads the timeline histories, but needs only the keys of the segments.
+        """
         added = dict.fromkeys([*segments, *histories], 0)
         read = lambda key, start: histories[key][start:] if key in histories else self._read_from(key, start)
         return plan_recovery(Contents(self.sizes | added, read), self.generation)
 
     def _key(self, name: str) -> str:
+        """Return the key under which the archive stores the WAL file that PostgreSQL calls `name`."""
         return f"{self.generation}/{key_of(name)}"
 
     def tail(self) -> Iterator[tuple[str, bytes]]:
         """Yield the key and the content of each file that continues the WAL. Raises BackupError, but not for a gap."""
+        # The files of the tail that the backup does not have itself, by key.
         later = {key: file for file in sorted(self.following) if (key := self._key(file.name)) not in self.sizes}
         # The timeline histories are fetched first, because they determine which segments a recovery replays.
         fetched_histories = {key: self._fetch(file) for key, file in later.items() if not _is_segment(file.name)}
@@ -189,7 +207,8 @@ class StoredArchive:
                 until_ms = fetched.until_ms
                 held_back.append((key, fetched.content))
             elif _is_segment(name):
-                # The time of archiving is later than the segment's last commit if the archiving was behind.
+                # The segment is in the backup itself. The recorded time is preferred, because the file's modification time is
+                # later than its last commit if the archiving was behind.
                 until_ms = self.known_ms.get(name) or self.inodes[key].modified_ms
             if _is_segment(name):
                 self.last_segment = name
@@ -221,9 +240,11 @@ def stored_archives(repository: Repository, manifest: Manifest, *, with_tail: bo
 def read_archives(repository: Repository, manifest: Manifest, *, with_tail: bool) -> tuple[dict[str, StoredArchive], list[str]]:
     """Like `stored_archives`, but also return warnings about WAL in the store that belongs to none of them."""
     backup = BackupReader(repository, manifest)
+    # The backup's settings record, for each schedule, the cluster's id and how far the WAL had been shipped.
     rows = backup.load(SettingsStateMachine()).of(status.OFFSITE)
     progresses = [msgspec.json.decode(row.value, type=status.Progress) for row in rows]
     files = _Files(backup)
+    # The buckets with DRILL_PREFIX hold the temporary copies of running drills.
     buckets = [bucket for bucket in buckets_in(files.tree) if not bucket.startswith(DRILL_PREFIX)]
     known = _records(backup) if buckets else {}
     archives = {
@@ -231,6 +252,7 @@ def read_archives(repository: Repository, manifest: Manifest, *, with_tail: bool
         for bucket in buckets
     }
     try:
+        # `file.after` names the backup that a file of the tail follows.
         later = {file: size for file, size in tail_files(repository).items() if file.after >= manifest.name} if with_tail else {}
     except StoreUnavailableError:
         raise
@@ -270,5 +292,6 @@ def tail_problems(repository: Repository, progress: Progress = no_progress) -> l
         raise
     except BackupError as error:
         problems = [str(error)]
-    is_superseded = repository.names()[-1] != regular  # so a prune may have deleted what was being read
+    # If a newer backup has appeared meanwhile, a prune may have deleted what was being read, so the problems may be false.
+    is_superseded = repository.names()[-1] != regular
     return [] if is_superseded else problems

@@ -1,6 +1,10 @@
 """Reports how well each database is protected by its backups: as rows for a table, as problems, and as metrics.
 
 A *restore drill* recovers a copy of a database from a backup, and checks it. A *location* is a store that receives backups.
+
+A `Destination` is what the cluster knows of one location: its schedule, its backups and the results of their drills. A drill
+passes, fails because the backup is damaged, or stays *unfinished* for another reason. A `Problem` is a fault that is shown to
+operators, with a cause and a remedy.
 """
 
 from __future__ import annotations
@@ -18,18 +22,19 @@ from loggos.node.metrics import label_key
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem
 
-_ATTEMPTS_MAX: Final = 3  # unfinished drills in a row that make a problem. An eviction or a reboot can explain fewer.
+# After this many unfinished drills in a row, a drill counts as overdue. An eviction or a reboot can explain fewer.
+_ATTEMPTS_MAX: Final = 3
 _GRACE_MS: Final = HOUR_MS  # A drill is overdue when it has been due for this long.
-_RUNNING_MS_MAX: Final = 24 * HOUR_MS  # It gets this long instead while a step of its schedule is running.
+_RUNNING_MS_MAX: Final = 24 * HOUR_MS  # replaces _GRACE_MS while the schedule is running a step, such as a backup
 
 
 class Protection(NamedTuple):
-    """What the backups at one location would save of a database. None is unknown. The fields are keys of JSON."""
+    """How well the backups at one location protect one database. None means unknown. The field names appear in JSON output."""
 
     database: str
     location: str
-    lost_ms: int | None  # the commits of this much time would be lost
-    return_ms: int | None  # how long the last drill took until its copy could have served
+    lost_ms: int | None  # If the whole cluster were lost, the commits of this last span of time would be lost too.
+    return_ms: int | None  # the recovery time: how long the last drill took until its copy could have served
     drill: Drill | None  # the last drill that has passed or failed
     unfinished: Drill | None  # a later drill that could not finish
 
@@ -37,7 +42,8 @@ class Protection(NamedTuple):
 def protections(destinations: Sequence[Destination], losses: Iterable[Loss], now_ms: int) -> list[Protection]:
     """Return a row for each location and database.
 
-    `losses` covers the locations to which WAL is shipped. Any other would lose all commits since its newest complete backup.
+    `losses` covers the locations that receive the databases' WAL continuously. At any other location, a disaster would lose all
+    commits since the newest complete backup.
     """
     lost_with_wal = {(loss.location, loss.database): loss.lost_ms for loss in losses}
     rows = []
@@ -46,9 +52,11 @@ def protections(destinations: Sequence[Destination], losses: Iterable[Loss], now
         incomplete = destination.incomplete
         complete = (backup for backup in destination.backups if backup.is_complete and backup.name not in incomplete)
         saved_ms = next((backup.began_wall_ms for backup in complete), 0)
+        # The age is at least 1 ms, because a loss of 0 would mean that nothing is lost.
         backup_age_ms = max(now_ms - saved_ms, 1) if saved_ms else None
         for name in destination.databases:
             record = destination.status.drills.get(name, DrillRecord())
+            # Nothing can be promised of a backup that a verification or a drill has found damaged.
             if destination.status.is_damaged or (record.last is not None and record.last.is_damage):
                 lost_ms = None
                 return_ms = None
@@ -60,7 +68,10 @@ def protections(destinations: Sequence[Destination], losses: Iterable[Loss], now
 
 
 def drill_problems(destinations: Sequence[Destination], now_ms: int) -> list[Problem]:
-    """Return at most one problem of each kind for a database. None names a location, which a viewer may have no right to know."""
+    """Return the problems of failed and overdue drills, at most one of each kind for a database.
+
+    The problems do not name the location, which a viewer may have no right to know.
+    """
     by_key: dict[str, Problem] = {}
     for destination in destinations:
         for name in destination.status.drills:
@@ -77,6 +88,7 @@ def failure_remedy(name: str) -> str:
 
 
 def _problems(destination: Destination, name: str, now_ms: int) -> Iterator[Problem]:
+    """Yield a problem if the database's last drill has failed, and another if its scheduled drill is overdue."""
     record = destination.status.drills[name]
     if record.last is not None and record.last.is_damage:
         what = f"The backup of {name} has failed its restore drill"
@@ -100,6 +112,7 @@ def _why_overdue(record: DrillRecord, now_ms: int, *, is_busy: bool) -> str:
 
 
 def _gauge(name: str, help_text: str, read: Callable[[Protection], float | None]) -> MetricSpec[list[Protection]]:
+    """Return a metric with one series for each database and location. A row for which `read` returns None is left out."""
     values = lambda rows: {label_key(row.database, row.location): value for row in rows if (value := read(row)) is not None}
     return MetricSpec("gauge", f"loggos_backup_{name}", help_text, values, ("workload", "location"))
 

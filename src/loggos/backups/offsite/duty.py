@@ -1,12 +1,21 @@
-"""The monitor's duty that keeps each schedule's store up to date. It runs on every node, beside the schedule's own steps.
+"""The background loop that copies WAL and interim backups to the store of each backup schedule, between its backups.
 
-On each tick, the duty takes a `Survey` of the cluster, and compares it with each schedule's `Progress`, a setting that records
-what the store has (status.py). It then starts the tasks that are due as child processes: one ships archived WAL, and the other
-takes an interim backup. It also notes when each primary was at which position in its WAL. These *samples* give the time up to
-which a shipped segment has all commits.
+The loop is a *duty*: one of the jobs of the *monitor*, a process that runs on every node. A *store* is the folder or bucket with
+a schedule's backups. A *setting* is a versioned row of the cluster's replicated state.
 
-A node claims tasks in the `Progress` by compare-and-set, and renews that while they run. Any other node takes over a claim that
-has stopped changing. The claim only saves work, for two nodes would write the same files.
+On each tick, the duty takes a `Survey` of the cluster, which has a `Source` for each PostgreSQL database. It compares that with
+each schedule's `Progress`, a setting that records what the store has, with a `Shipped` for each database. It then starts the
+tasks that are due, as child processes. SHIP copies archived WAL. INTERIM takes an *interim backup*, an extra backup for what WAL
+cannot restore. A task is postponed while a *prune* deletes old backups. A *rival* is another cluster that has taken the store's
+newest backup.
+
+A database begins another *generation* when it is created, recovered or upgraded. A generation is identified by `folder`, the id
+of its folder of archived WAL. The duty notes when each primary was at which position (LSN) in its WAL. These *samples* give
+`safe_ms`, the time up to which a shipped segment has all commits. Patroni, which manages PostgreSQL's fail-over, records those
+positions.
+
+A node *claims* tasks in the `Progress` by compare-and-set, and renews the claim while they run. Any other node takes over a claim
+that has stopped changing. The claim only avoids double work, since two nodes would write the same files.
 """
 
 from __future__ import annotations
@@ -30,27 +39,28 @@ from loggos.operations.monitor.context import CALL_TIMEOUT_S, DutyContext, Setti
 
 logger = logging.getLogger("loggos.operations.offsite.duty")
 
-_TICK_S: Final = 3.0
-_TICK_S_MIN: Final = 0.5  # while a task runs, and at any speed of the monitor
-_IDLE_TICK_FACTOR: Final = 10  # by which the ticks are longer while the cluster has no database
-_CLAIM_S: Final = 30.0  # after which a claim that has not been renewed expires
-_CLAIM_S_MIN: Final = 10.0  # at any speed of the monitor
-_RENEW_S: Final = _CLAIM_S / 4
+_TICK_S: Final = 3.0  # The time between two ticks. `context.scaled` divides such intervals by LOGGOS_MONITOR_SPEED.
+_TICK_S_MIN: Final = 0.5  # the tick while a task runs, and the shortest tick after scaling
+_IDLE_TICK_FACTOR: Final = 10  # Ticks are this many times longer while the cluster has no database.
+_CLAIM_S: Final = 30.0  # A claim expires if it is not renewed for this long.
+_CLAIM_S_MIN: Final = 10.0  # the shortest expiry after scaling
+_RENEW_S: Final = _CLAIM_S / 4  # the time between two renewals, so that a claim survives a few failed ones
 _RETRY_S: Final = 10.0  # before a failed task is repeated; it doubles with each further failure
-_DOUBLINGS_MAX: Final = {Task.SHIP: 2, Task.INTERIM: 5}
-_SHIP_PATIENCE_S: Final = 300.0  # without progress, after which shipping is ended
-_SAMPLES_MAX: Final = 1_200  # an hour of a busy database
-_LSN_AGE_MS: Final = 2_000  # Patroni records the primary's position once a second
-_LEADER_LOCK_MS: Final = 1_000 * LEADER_TTL_S
-_IDLE_RECORD_MS: Final = 30_000  # between two records that an idle database is still safe
+_DOUBLINGS_MAX: Final = {Task.SHIP: 2, Task.INTERIM: 5}  # so the longest delays are 40 s and 320 s
+_SHIP_PATIENCE_S: Final = 300.0  # Shipping is ended if it makes no progress for this long.
+_SAMPLES_MAX: Final = 1_200  # for each database. That is an hour's worth if its position changes on every tick.
+_LSN_AGE_MS: Final = 2_000  # the age that a position may have when it is recorded, which Patroni does once a second
+_LEADER_LOCK_MS: Final = 1_000 * LEADER_TTL_S  # how long a primary keeps Patroni's leader lock without renewing it
+_IDLE_RECORD_MS: Final = 30_000  # An idle database's `safe_ms` is written again only once it has advanced by this much.
 _CHECK_STORE_S: Final = 300.0  # between two listings of the store, which providers charge for
+# the errors of a request to the cluster that may not have taken effect
 _NOT_DONE: Final = (AdminError, ConnectError, OutcomeUnknown)
 
 
 def run(context: DutyContext) -> None:
     """Serve all schedules until the monitor stops."""
     workers: dict[str, _Worker] = {}  # by the name of the schedule
-    samples: dict[int, dict[int, int]] = {}  # the `Samples` of each database, by its `Source.folder`
+    samples: dict[int, dict[int, int]] = {}  # by generation: the last time in ms at which its primary had each LSN
     wait_s = 0.0
     try:
         while context.wait(wait_s):
@@ -69,6 +79,7 @@ def run(context: DutyContext) -> None:
 
 def _match_workers_to_schedules(context: DutyContext, workers: dict[str, _Worker], samples: dict[int, dict[int, int]]) -> None:
     """Stop the workers whose schedules were changed or removed, and create one for each schedule that has none."""
+    # A trial schedule exists only so that the nodes test their access to its store.
     schedules = {setting.name: setting for setting in context.settings(SCHEDULE) if not setting.value.get("is_trial")}
     for name, worker in list(workers.items()):
         if not worker.serves(schedules.get(name)):
@@ -93,7 +104,8 @@ def _tick(context: DutyContext, workers: dict[str, _Worker], samples: dict[int, 
 def last_valid_ms(source: Source, now_ms: int) -> int:
     """Return the last time at which a primary is known to have been at `source.lsn`.
 
-    A record that does not change shows either an idle primary or a Patroni that hangs, until its leader lock expires.
+    Patroni's record stays unchanged both if the primary is idle and if Patroni hangs. A hang shows only when the leader lock
+    expires, so an unchanged record proves the position only up to _LEADER_LOCK_MS ago.
     """
     if not source.is_running:
         return now_ms - _LSN_AGE_MS
@@ -113,7 +125,7 @@ def _add_samples(samples: dict[int, dict[int, int]], survey: Survey, now_ms: int
 
 
 def merged(progress: Progress, task: Task, report: TaskReport) -> Progress:
-    """Return the progress with what a task has achieved, while the other task may have achieved more."""
+    """Return `progress` with the results of a finished task, without undoing those of the other task, which runs in parallel."""
     databases = dict(progress.databases)
     for name, reported in report.progress.databases.items():
         present = databases.get(name)
@@ -130,6 +142,7 @@ def merged(progress: Progress, task: Task, report: TaskReport) -> Progress:
 
 
 def _merged_database(present: Shipped, task: Task, reported: Shipped) -> Shipped:
+    """Return a database's stored record `present`, updated with those fields of `reported` that belong to the task."""
     # If the segment stays the same, shipping may have found a gap after it. An interim backup leaves a known gap as it is.
     is_current = reported.segment > present.segment or (task is Task.SHIP and reported.segment == present.segment)
     if is_current:
@@ -137,7 +150,9 @@ def _merged_database(present: Shipped, task: Task, reported: Shipped) -> Shipped
             present, segment=reported.segment, gap_at=reported.gap_at, safe_ms=max(reported.safe_ms, present.safe_ms)
         )
     if task is Task.INTERIM:
+        # These fields record which specification, timeline and base backups the interim backup has saved.
         return replace(present, revision=reported.revision, chance=reported.chance)
+    # These fields record from which backup shipping has checked a recovery, and why that recovery would fail.
     return replace(present, judged=reported.judged, obstacle=reported.obstacle)
 
 
@@ -180,12 +195,13 @@ class _Worker:
         self._setting = setting
         self._samples = samples
         self._schedule = msgspec.convert(setting.value, Schedule)
+        # The empty progress with which this cluster and this schedule begin.
         self._fresh = Progress(cluster_id=context.cluster_id, schedule_ms=self._schedule.created_ms)
         self._stored = Progress()  # the latest value of the setting
-        self._version = 0  # of that setting
-        self._changed_s = time.monotonic()  # when this node saw it change
+        self._version = 0  # the version of that setting, for compare-and-set
+        self._changed_s = time.monotonic()  # when this node last saw that setting change
         self._settled_s = self._changed_s  # the last time at which no task was waiting for a node
-        self._postponed_s: dict[Task, float] = {}  # before which this node does not start a task again
+        self._postponed_s: dict[Task, float] = {}  # the earliest time at which this node starts each task again
         self._checks = StoreChecks(context.scaled(_CHECK_STORE_S))
 
     def serves(self, setting: Setting | None) -> bool:
@@ -246,6 +262,7 @@ class _Worker:
         return stored if is_current else self._fresh
 
     def _ended_tasks(self) -> dict[Task, TaskReport]:
+        """Return the report of each task that has ended. A task without progress for too long is stopped and reported."""
         patience_s = {Task.SHIP: _SHIP_PATIENCE_S, Task.INTERIM: self._schedule.stall_ms / 1000}
         ended = {}
         for task, process in self.processes.items():
@@ -264,6 +281,7 @@ class _Worker:
         databases = {name: shipped for name, shipped in progress.databases.items() if name in sources}
         for name, shipped in databases.items():
             until_ms = safe_ms(self._samples.get(shipped.folder, {}), shipped.segment)
+            # The samples say nothing about the segment once the database has left that segment's timeline, as in a fail-over.
             if until_ms > shipped.safe_ms + _IDLE_RECORD_MS and not sources[name].has_left(shipped.segment):
                 databases[name] = replace(shipped, safe_ms=until_ms)
         return replace(progress, databases=databases)
@@ -277,7 +295,8 @@ class _Worker:
             due.append(Task.SHIP)
         if not due:
             self._settled_s = now_s
-        # Nodes that could use the store go first. That result may be a day old, so the others take the work that is left over.
+        # Nodes that have passed the last test of their access to the store go first. That test may be a day old, so the other
+        # nodes start a task too once it has waited for as long as a claim lasts.
         is_left_over = now_s - self._settled_s > self._claim_s()
         if self._setting.error or not (self._could_use_store() or is_left_over):
             return []
@@ -296,6 +315,7 @@ class _Worker:
         context = self._context
         if report.is_postponed:
             self._postponed_s[task] = time.monotonic() + context.scaled(_RETRY_S)
+            # Waiting for a prune is recorded as a failure with a count of 0, whose two times span the wait.
             waiting = progress.failures.get(task) or Failure(report.error, now_ms, retry_ms=now_ms, count=0, node=context.node)
             return replace(progress, failures=progress.failures | {task: replace(waiting, retry_ms=now_ms)})
         failures = dict(progress.failures)
@@ -306,10 +326,12 @@ class _Worker:
             delay_s = context.scaled(_RETRY_S * 2 ** min(count, _DOUBLINGS_MAX[task]))
             retry_ms = now_ms + round(1_000 * delay_s)
             failures[task] = Failure(report.error, now_ms, retry_ms, count=count + 1, node=context.node)
-            self._postponed_s[task] = time.monotonic() + delay_s + context.scaled(2 * _TICK_S)  # Another node tries first.
+            # This node waits two ticks longer than the others, so that another node tries first.
+            self._postponed_s[task] = time.monotonic() + delay_s + context.scaled(2 * _TICK_S)
         return replace(merged(progress, task, report), failures=failures)
 
     def _job(self, task: Task) -> Job:
+        """Return the input of a task's child process."""
         context = self._context
         job = Job(
             task=task,
@@ -322,7 +344,9 @@ class _Worker:
             authorization=context.view.assignment.authorization,
             secrets=context.config.security.secrets,
         )
-        has_trouble = bool(self._stored.rival) or Task.SHIP in self._stored.failures  # which another node may have found
+        # The trouble is read from the shared progress, because another node may have found it.
+        has_trouble = bool(self._stored.rival) or Task.SHIP in self._stored.failures
         if task is not Task.SHIP or has_trouble:
-            return job  # which reads the key and checks the store
+            # With its defaults, a job reads the repository's key again, and checks the store.
+            return job
         return replace(job, key_id=self._checks.key_id, checks_store=self._checks.begin(time.monotonic()))

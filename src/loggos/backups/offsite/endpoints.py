@@ -1,4 +1,12 @@
-"""The endpoints that say what must follow the backups to their stores, and what a disaster would lose."""
+"""The admin API endpoints that report what must be copied to the backups' stores, and what a disaster would lose.
+
+Each PostgreSQL database writes its base backups and WAL to an *archive* in the cluster's own file system. Between backups, a
+background job copies that WAL to each *location*, a folder or bucket with backups. The job polls BACKUP_SURVEY to find its work.
+
+A database begins another *generation*, with its own folder in the archive, when it is created, recovered or upgraded. An LSN is a
+position in the WAL. Patroni, which manages PostgreSQL's fail-over, records the primary's LSN. An endpoint's `level` is the
+version of the cluster's protocol from which it is served.
+"""
 
 from typing import Final
 
@@ -9,22 +17,25 @@ from loggos.base.durations import duration
 from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import Right
 
-TIMELINE_DIGITS: Final = 8  # with which the name of a WAL segment begins
+TIMELINE_DIGITS: Final = 8  # The name of a WAL segment begins with its timeline, in this many hexadecimal digits.
 
 
 class Source(msgspec.Struct, frozen=True):
-    """The generation of a database that takes its commits. `folder` is the inode id of `path`."""
+    """A database's current generation, whose WAL is to be copied.
+
+    `path` is the generation's folder in the archive. `folder` is the inode id of that path, and identifies the generation.
+    """
 
     database: str
     path: str
     folder: int
-    revision: int = 0  # of its specification
+    revision: int = 0  # the version of the database's specification
     newest: str = ""  # the newest WAL segment in its archive
-    wal_files: int = 0  # in its archive
-    base_bytes: int = 0  # of the base backups in its archive
-    lsn: int = 0  # of the primary, or 0 if unknown
-    recorded_lsn: int = 0  # as Patroni has last recorded it. `lsn` is lower if the records in between are no commits
-    recorded_ms: int = 0  # when it did so
+    wal_files: int = 0  # the number of WAL files in its archive
+    base_bytes: int = 0  # the total size of the base backups in its archive
+    lsn: int = 0  # the position up to which the primary may have commits, or 0 if unknown
+    recorded_lsn: int = 0  # the position that Patroni last recorded. It exceeds `lsn` if the WAL between them has no commit.
+    recorded_ms: int = 0  # when Patroni recorded that position
     is_running: bool = False
 
     @property
@@ -43,13 +54,16 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Survey(msgspec.Struct, frozen=True):
-    """A cluster at one moment. `files` changes with every write to Loggos files."""
+    """The state of a cluster's databases, backups and files at one moment.
+
+    `files` is a checksum that changes with every write to the cluster's file system.
+    """
 
     sources: list[Source]
     backups: list[BackupRow]
     files: int = 0
-    is_drilling: bool = False
-    hosts: tuple[str, ...] = ()  # for ZooKeeper clients
+    is_drilling: bool = False  # whether a drill, a trial recovery of a database, has its temporary copy in the cluster's files
+    hosts: tuple[str, ...] = ()  # the nodes' addresses for ZooKeeper clients
 
     def complete_backups(self, location: str) -> list[BackupRow]:
         """Return the cluster's records of its complete backups at a location."""
@@ -66,13 +80,13 @@ class Loss(msgspec.Struct, frozen=True):
     location: str
     database: str
     lost_ms: int | None = None
-    safe_ms: int = 0
-    segment: str = ""
-    error: str = ""
+    safe_ms: int = 0  # The location has all commits up to this Unix time.
+    segment: str = ""  # the last WAL segment that a recovery from the location reaches
+    error: str = ""  # why the location is falling behind, or ""
 
     @property
     def text(self) -> str:
-        """The loss, for people."""
+        """The loss in words, such as "nothing". A loss below 1 s is rounded up."""
         if self.lost_ms is None:
             return "unknown"
         return f"{duration(max(self.lost_ms, 1_000))} of commits" if self.lost_ms else "nothing"

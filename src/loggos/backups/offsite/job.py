@@ -1,6 +1,8 @@
-"""The job and the report of the child process that ships WAL or takes an interim backup.
+"""The input and the result of the child process that updates the store of a backup schedule between its backups.
 
-The monitor's duty (duty.py) starts a `JobProcess` with a `Job`. The child (steps.py) carries it out, and returns a `TaskReport`.
+The child runs one of two tasks. It *ships* (copies) the databases' archived WAL to the store, or takes an *interim backup*, an
+extra backup for what WAL cannot restore. The node's background process, the monitor, starts a `JobProcess` with a `Job`, and
+polls it for a `TaskReport`.
 """
 
 from __future__ import annotations
@@ -21,24 +23,29 @@ class Job(msgspec.Struct, frozen=True):
     task: Task
     schedule: Schedule
     access: Access  # the store's URL and credentials
-    progress: Progress  # when the task began
-    samples: dict[int, dict[int, int]]  # the `Samples` of each database, by its `Source.folder`
-    consoles: tuple[str, ...]  # addresses of the admin API, which takes `profile` or `authorization`
-    profile: Profile | None
-    authorization: str
-    secrets: str  # the node's secrets directory, or "" on a cluster without security
-    key_id: bytes | None = None  # of the repository, from an earlier `TaskReport`; None to read it from the store
+    progress: Progress  # what the store had when the task began
+    # For each database, by the id of its folder of archived WAL: the last time in ms at which its primary had each WAL position.
+    samples: dict[int, dict[int, int]]
+    consoles: tuple[str, ...]  # the addresses of the nodes' admin API
+    profile: Profile | None  # the credentials for that API on a secured cluster
+    authorization: str  # the Authorization header for that API, as an alternative to `profile`
+    secrets: str  # the node's directory with the cluster's CA, or "" on a cluster without security
+    # Identifies the key that encrypts the backups, as an earlier `TaskReport` gave it. With None, the child reads it from the
+    # store.
+    key_id: bytes | None = None
     checks_store: bool = True  # whether shipping looks for backups that have vanished, and for those of another cluster
 
 
 class TaskReport(msgspec.Struct, frozen=True):
-    """How a task has ended. `progress` has only what the task has changed, which it may have done before an `error` too."""
+    """How a task has ended. `progress` has only the task's changes, and can have some even if there is an `error`."""
 
     progress: Progress = msgspec.field(default_factory=Progress)
     error: str = ""
-    is_postponed: bool = False  # The error is only that a prune is running.
-    key_id: bytes | None = None  # of the repository, after shipping that has succeeded
-    has_checked_store: bool = False  # Only then does `progress.rival` say whether another cluster has taken the newest backup.
+    is_postponed: bool = False  # The task could not run because old backups are being deleted, which is no failure.
+    key_id: bytes | None = None  # the value for the next `Job.key_id`, if shipping has succeeded
+    # Whether the task has listed the store's backups. Only then is `progress.rival` valid, which names the newest backup if
+    # another cluster has taken that.
+    has_checked_store: bool = False
 
 
 class JobProcess(BackupChild[TaskReport]):

@@ -1,6 +1,8 @@
-"""Asks the primaries how far they have written, before a user is shown that a database would lose nothing.
+"""Asks PostgreSQL primaries for their position in the WAL, before a user is shown that a disaster would lose no commit.
 
-The replicated state has a primary's position only as Patroni last recorded it. That is a second old, or older if Patroni hangs.
+A database would lose nothing if the backups' store has its WAL up to the primary's position. The cluster's replicated state has
+that position only as Patroni, the fail-over manager, last recorded it. The record is a second old, or older if Patroni hangs, so
+it may miss recent commits.
 """
 
 from __future__ import annotations
@@ -18,11 +20,15 @@ if TYPE_CHECKING:
     from loggos.node.config import NodeConfig
     from loggos.node.state_machine_registry import StateMachineRegistry
 
-_CALL_TIMEOUT_S: Final = 2 * POSITION_S  # the agent itself waits POSITION_S for the primary
+# The node that forwards the question waits POSITION_S for the primary, so this call must wait longer.
+_CALL_TIMEOUT_S: Final = 2 * POSITION_S
 
 
 async def present_positions(config: NodeConfig, registry: StateMachineRegistry, now_ms: int) -> dict[str, int]:
-    """Return the WAL position (LSN) of each running database that seems to lose nothing, or 0 if its primary is silent."""
+    """Return the WAL position (LSN) by database, with 0 for a primary that does not respond.
+
+    Only the running databases that would lose nothing according to the replicated state are asked.
+    """
     safe = {loss.database for loss in all_losses(registry, now_ms, has_leader=True) if loss.lost_ms == 0}
     names = [source.database for source in take_survey(registry, now_ms).sources if source.is_running and source.database in safe]
     positions = await asyncio.gather(*(asyncio.to_thread(_ask_primary, config, name) for name in names))

@@ -1,7 +1,11 @@
-"""Adds the tail to the archives in a restore, before the first node starts. Each database then recovers from its archive.
+"""Adds the databases' latest WAL to a cluster that is being restored from a backup, before its first node starts.
 
-An *archive* is the bucket with a database's base backups and WAL. The *tail* is the WAL that was shipped to the backups' store
-after the backup was taken. No node runs yet, so its files are put directly into the namespace and the data directory.
+An *archive* is the bucket in the cluster's file system with a PostgreSQL database's base backups and WAL. It has a folder for
+each *generation*, which begins when the database is created, recovered or upgraded. The *tail* is the WAL that was copied to the
+backups' store after the backup was taken. Once the tail is in its archive, a database replays it in its normal recovery.
+
+No node runs yet, so the files are put directly into the file system's metadata (the *namespace*), and their data blocks into the
+node's data directory.
 """
 
 from __future__ import annotations
@@ -55,10 +59,12 @@ class TailRestore:
     def _add(self, files: FilesStateMachine, directory: Path) -> None:
         archives, self.warnings = read_archives(self._repository, self._manifest, with_tail=self._with_tail)
         for bucket, archive in archives.items():
+            # Generation 0 means that the archive has nothing to recover from.
             if archive.generation:
                 self._add_tail(files, directory, bucket, archive)
 
     def _add_tail(self, files: FilesStateMachine, directory: Path, bucket: str, archive: StoredArchive) -> None:
+        """Add one database's tail to its archive, and record how far a recovery will get."""
         # The new files get the owner and the permissions of a file of a base backup.
         model = next((node for key, node in archive.inodes.items() if key.startswith(f"{archive.generation}/base/")), None)
         done_bytes = 0
@@ -68,6 +74,8 @@ class TailRestore:
             _add_file(files, directory, [bucket, *key.split("/")], content, replace(model, modified_ms=archive.until_ms))
             done_bytes += len(content)
             self._progress(f"restoring the WAL of {archive.database}", done_bytes, total_bytes)
+        # Reading the tail has set `obstacle` if no recovery can succeed, and `gap` if a missing or damaged file ends the WAL
+        # early.
         if archive.obstacle:
             advice = "See `loggos backup ls`, and name an earlier backup with --backup"
             self.warnings.append(f"database {archive.database} cannot be recovered: {archive.obstacle}. {advice}")
@@ -82,18 +90,21 @@ class TailRestore:
 
 def _add_file(files: FilesStateMachine, directory: Path, names: list[str], content: bytes, model: File) -> None:
     """Create a file with a block of its own, and the owner, permissions and time of `model`."""
+    # A block is checksummed in pieces of this size. The data are written as one complete (sealed) block.
     piece = block_format.IoSizes().pack_piece
     block = Block(files.ids.next(), piece, model.replication, (), len(content), is_sealed=True)
     stored = block_format.encode(block.id, piece, 0, [content], lambda size: memoryview(bytearray(size)))
     write_block(directory, block.id, [cast(bytes, stored)])
     files.blocks.all.put(block)
+    # An extent maps the file's content to a range of a block, which here is the whole block.
     extent = extents.pack(block.id, 0, len(content))
     file = replace(model, id=files.ids.next(), length=len(content), extents=extent, xattrs=(), truncations=0)
-    resolved = files.tree.resolve(names)
+    resolved = files.tree.resolve(names)  # Missing folders are created with the mode of the deepest folder that exists.
     mode = resolved.directories[-1].mode
     owner = Caller(model.owner, is_super=True)
     with_parents = files.names.make_parents(owner, resolved, mode, None, model.modified_ms)
     files.tree.put(with_parents, file)
+    # Count the file as a user of its block.
     files.tree.share(file)
 
 

@@ -4,6 +4,10 @@ A `Survey` describes the cluster, with one `Source` for each database (endpoints
 `Shipped` for each database. To *ship* is to copy archived WAL to the store, where it forms the *tail* of the newest backup. An
 *interim backup* is one that the cluster takes by itself between the scheduled ones. A database begins a new *generation* of its
 archive when it is created, recovered or upgraded. The names of WAL segments sort in the order in which they were written.
+
+A schedule's *store*, or *location*, is the folder or bucket with its backups. A database's *archive* has its base backups and WAL
+inside the cluster. A *gap* is a missing WAL file, past which no recovery gets. To *judge* a backup is to check that a recovery
+from it reaches the shipped WAL. A *prune* deletes old backups, and a *drill* is a trial recovery.
 """
 
 from __future__ import annotations
@@ -25,12 +29,15 @@ from loggos.protocols.api.error_codes import ErrorCode
 if TYPE_CHECKING:
     from loggos.client.admin_api import AdminClient
 
-OFFSITE: Final = "backup-offsite"  # the kind of the setting that holds a `Progress`. It is named like its schedule
-OFFSITE_LEVEL: Final = 7  # A node of an earlier release would take a pruned interim backup for a vanished one.
+# A `Progress` is stored as a setting (a row of the replicated state) of this kind, under the name of its schedule.
+OFFSITE: Final = "backup-offsite"
+# The feature level (the version of the cluster's protocol) that all nodes need for this work. A node of an earlier release would
+# take a pruned interim backup for a vanished one.
+OFFSITE_LEVEL: Final = 7
 # It is a problem if the store lacks this much of the commits while archived WAL waits, or if a task waits this long for a prune.
 STALL_MS: Final = 900_000
 
-Samples = Mapping[int, int]  # for positions in a primary's WAL, the last time at which it was seen there
+Samples = Mapping[int, int]  # for each position (LSN) in a primary's WAL, the last time in ms at which the primary was there
 
 
 class Task(StrEnum):
@@ -41,9 +48,11 @@ class Task(StrEnum):
 
 
 class Shipped(msgspec.Struct, frozen=True):
-    """The store can recover a database up to `segment`, with at least the commits before `safe_ms`.
+    """How far the store can recover one database: up to the WAL `segment`, with at least the commits before `safe_ms`.
 
-    `folder`, `revision` and `chance` are those of its `Source` before the last interim backup.
+    The first three fields describe the database as it was before the last interim backup. `folder` identifies its generation,
+    `revision` is the version of its specification, and `chance` is a text that changes with each further timeline or base backup,
+    either of which may let a recovery get past a gap.
     """
 
     folder: int
@@ -51,20 +60,24 @@ class Shipped(msgspec.Struct, frozen=True):
     chance: str = ""
     segment: str = ""
     safe_ms: int = 0
-    gap_at: int = 0  # `Source.wal_files` when a gap was found after `segment`, or 0
-    judged: str = ""  # the last backup from which a recovery was planned as a check. A restore starts from the newest backup
-    obstacle: str = ""  # why that plan does not reach `segment`
+    gap_at: int = 0  # the number of WAL files in the archive when a gap was found after `segment`, or 0 without a gap
+    judged: str = ""  # the name of the last backup that was judged
+    obstacle: str = ""  # why a recovery from that backup does not reach `segment`, or ""
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """What has followed the backups of the schedule that was created at `schedule_ms`. `node` runs the tasks `running`."""
+    """What a schedule's store has received between its backups, and which node is working on it.
+
+    `cluster_id` and `schedule_ms`, the schedule's time of creation, identify whose record this is. `node` has claimed the tasks
+    in `running`.
+    """
 
     cluster_id: int = 0
     schedule_ms: int = 0
     node: int = 0
     running: tuple[Task, ...] = ()
     renewed_ms: int = 0  # when `node` last renewed its claim on those tasks
-    files: int = 0  # `Survey.files` before the last interim backup
+    files: int = 0  # the checksum `Survey.files` before the last interim backup. A different one means that files have changed.
     databases: dict[str, Shipped] = {}
     failures: dict[Task, Failure] = {}  # With a count of 0, the task has waited for a prune from `wall_ms` to `retry_ms`.
     rival: str = ""  # the newest backup in the store, if another cluster has taken it
@@ -89,12 +102,16 @@ def has_wal_to_ship(source: Source, shipped: Shipped | None) -> bool:
 
 
 def needs_judging(shipped: Shipped | None, newest_backup: str) -> bool:
-    """Return whether a backup has been taken since it was shown that the archive can be recovered."""
+    """Return whether a database has shipped WAL, and the newest backup has not been judged for it."""
     return shipped is not None and bool(shipped.segment) and shipped.judged != newest_backup
 
 
 def needs_backup(source: Source, shipped: Shipped | None) -> bool:
-    """Return whether WAL alone cannot bring a database back as it is."""
+    """Return whether a database needs an interim backup, because shipping WAL is not enough to restore it.
+
+    That is so if no backup has its generation or its specification. It is also so if its WAL is broken, but only once the archive
+    has another timeline or base backup that may repair the break.
+    """
     if shipped is None or shipped.revision != source.revision:
         return True
     is_broken = bool(shipped.gap_at or shipped.obstacle) or not shipped.segment
@@ -105,10 +122,13 @@ def needs_backup(source: Source, shipped: Shipped | None) -> bool:
 def due_tasks(survey: Survey, progress: Progress, location: str, now_ms: int, interval_ms: float) -> list[Task]:
     """Return the tasks that should run now. Changed files are backed up `interval_ms` after the last backup began."""
     backups = survey.complete_backups(location)
+    # Without a complete backup, there is nothing for WAL or an interim backup to follow.
     if not backups:
         return []
-    if survey.is_drilling:  # A drill's copy is in Loggos files too, so the drill gets time to remove it.
+    # A drill keeps its temporary copy in the cluster's files. Waiting twice as long lets it remove the copy before a backup.
+    if survey.is_drilling:
         interval_ms *= 2
+    # The absolute value, and the bound of an hour on a pause below, keep a clock that was set back from stopping the work.
     age_ms = abs(now_ms - max(row.began_wall_ms for row in backups))
     are_files_due = age_ms >= interval_ms and survey.files != progress.files
     is_database_due = any(needs_backup(source, progress.of(source)) for source in survey.sources)
@@ -124,12 +144,13 @@ def due_tasks(survey: Survey, progress: Progress, location: str, now_ms: int, in
 
 
 def losses(survey: Survey, progress: Progress, location: str, now_ms: int) -> Iterator[Loss]:
-    """Yield the loss of each database."""
+    """Yield, for each database, what would be lost if only this store survived."""
     for source in survey.sources:
         yield _loss(source, progress, location, now_ms)
 
 
 def _loss(source: Source, progress: Progress, location: str, now_ms: int) -> Loss:
+    """Return a database's loss. `lost_ms` is 0 if the store has every commit, and None if the loss is unknown."""
     shipped = progress.of(source)
     error = _error(progress, shipped)
     if shipped is None or shipped.obstacle or progress.rival:
@@ -145,7 +166,7 @@ def _loss(source: Source, progress: Progress, location: str, now_ms: int) -> Los
 
 
 def _error(progress: Progress, shipped: Shipped | None) -> str:
-    """Return the gravest reason why the store falls behind, or "". Without `shipped`, only those of the whole schedule count."""
+    """Return the gravest reason why the store falls behind, or "". If `shipped` is None, reasons of one database are left out."""
     if progress.rival:
         return f"another cluster has taken the newest backup there, {progress.rival}, so a restore would return that cluster"
     if shipped is not None and shipped.obstacle:

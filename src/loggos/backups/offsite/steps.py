@@ -1,8 +1,16 @@
-"""The child process that ships WAL to a schedule's store, or takes an interim backup. job.py starts it.
+"""The child process that updates a backup schedule's store between its backups: it ships WAL, or takes an interim backup.
 
-Each database has an archive in Loggos files, with one folder for each generation. A *key* is the path of a file below that
-folder. Shipping copies the archived WAL that no backup has yet to the store, where it forms the *tail* of the newest backup. A
-`Survey` and its `Source`s describe what the cluster has. A `Progress` and its `Shipped`s describe what the store has.
+The node's background process, the *monitor*, starts it with a `Job`, and reads its `TaskReport`. The *store* is the folder or
+bucket with the backups. An *interim backup* is an extra backup for what WAL cannot restore. A *rival* is another cluster that has
+taken the store's newest backup.
+
+Each PostgreSQL database has an *archive* of base backups and WAL in the cluster's file system. The archive has a folder for each
+*generation*, which begins when the database is created, recovered or upgraded. A *key* is a file's path below that folder.
+*Shipping* copies the archived WAL that no backup has yet to the store, where it forms the *tail* of the newest backup.
+
+A `Survey` describes the cluster, with a `Source` for each database. A `Progress` describes the store, with a `Shipped` for each
+database: its last shipped `segment`, the time `safe_ms` up to which that has all commits, and `gap_at`, which is not 0 if a
+missing file interrupts the WAL.
 """
 
 from __future__ import annotations
@@ -47,7 +55,7 @@ from loggos.lib.niceness import BATCH_NICENESS, yield_to_parent
 from loggos.security.profile import node_profile
 from loggos.security.secrets_directory import SecretsDirectory
 
-_FILES_MAX: Final = 64  # of one database in one task, so that a backlog does not hold up the others
+_FILES_MAX: Final = 64  # One task ships at most this many files of a database, so that a backlog does not hold up the others.
 _PROGRESS_EVERY_S: Final = 1.0  # between two signs of progress during a backup
 _WAL_FOLDER_DIGITS: Final = 16  # a WAL segment is stored in the folder that is named like the beginning of its name
 
@@ -62,7 +70,7 @@ class _Findings:
     """What a task has established so far. It is reported even if the task fails afterwards."""
 
     shipped: dict[str, Shipped] = field(default_factory=dict)  # what is safe in the store, by database
-    rival: str | None = None  # as in `Progress`, or None until the task has checked the store
+    rival: str | None = None  # the name of the rival's backup, "" without a rival, or None until the task has checked
 
 
 class _Steps:
@@ -78,7 +86,8 @@ class _Steps:
         self._survey = self._take_survey()
         hosts = list(self._survey.hosts)
         profile = node_profile(SecretsDirectory(job.secrets), hosts, ()) if job.secrets else None
-        # Without TLS, a node believes a user's name only from loopback, and the archives are readable by all.
+        # Without TLS, a node accepts a user's name only from loopback. No name is sent then, since everyone may read the
+        # archives.
         self._files = WebHdfs(NodeSelector(",".join(hosts), "", TIMEOUT_S, profile), profile.user if profile else "")
 
     def _take_survey(self) -> Survey:
@@ -89,8 +98,9 @@ class _Steps:
             self._report_progress()
 
     def _report_progress(self) -> None:
-        """Show the monitor that the task does not hang. First check that a store that is a folder is still the same folder."""
+        """Send the monitor an empty line, which shows that the task does not hang. Raises if the store's folder was replaced."""
         self._reported_s = time.monotonic()
+        # A folder can be replaced by another at the same path, as when a disk is unmounted.
         if self._job.schedule.folder_id:
             require_folder(Path(self._job.schedule.location), self._job.schedule.folder_id)
         os.write(sys.stdout.fileno(), b"\n")
@@ -121,7 +131,10 @@ class _Steps:
         return Contents(sizes, lambda key, start: self._files.content(f"{bucket}/{key}", start))
 
     def ship(self) -> TaskReport:
-        """Continue the tail of each database. Without a check of the store, each file takes one request."""
+        """Copy each database's further WAL to the store. An unreadable archive fails the task only after the others are shipped.
+
+        With a known `key_id` and without `checks_store`, the store gets only one request for each file.
+        """
         repository = self._repository
         if self._job.key_id is None:
             repository.prepare_to_write()
@@ -130,6 +143,7 @@ class _Steps:
         newest = self._newest_backup() if self._job.checks_store else ""
         errors = []
         for source in self._survey.sources:
+            # No backup has this generation yet, so its WAL has nothing to follow until an interim backup is taken.
             if (shipped := self._job.progress.of(source)) is None:
                 continue
             try:
@@ -138,7 +152,8 @@ class _Steps:
                     self._findings.shipped[source.database] = shipped
                 if has_wal_to_ship(source, shipped):
                     self._ship_database(source, shipped)
-            except OSError as error:  # of this archive alone
+            # This error concerns only one archive, so the other databases are still shipped.
+            except OSError as error:
                 errors.append(f"cannot read the archive of {source.database}: {error}")
         if errors:
             raise BackupError(errors[0])
@@ -147,9 +162,10 @@ class _Steps:
         return TaskReport(key_id=repository.key_id)
 
     def _judged(self, source: Source, shipped: Shipped) -> Shipped:
-        """Check that a recovery from the newest backup reaches the WAL that was shipped, and return `shipped` with the result.
+        """Check that a recovery from the newest backup reaches the shipped WAL, and return `shipped` with the result.
 
-        A restore starts from the newest backup, even if an earlier one has more of the archive.
+        The result has the backup's name in `judged`, and in `obstacle` why the recovery would fail, or "". Only the newest backup
+        matters, because a restore starts from it even if an earlier one has more of the archive.
         """
         name = self._survey.newest_backup(self._job.schedule.location)
         began_ms = next((row.began_wall_ms for row in self._survey.backups if row.name == name), 0)
@@ -165,12 +181,14 @@ class _Steps:
         sizes[key_of(shipped.segment)] = 0  # The replay starts there, even if the archive no longer has that segment.
         replayed = replay_path(sizes, shipped.segment, partial(self._read, source))
         names = [name for name in replayed if name != shipped.segment]
-        # The survey is taken after the listing, so a backup that begins later has all of these files.
+        # Each file is stored under the name of the last backup that has begun. The survey is taken after the listing, so any
+        # later backup contains all of these files itself.
         last_backup = max(row.name for row in self._take_survey().backups)
         samples = self._job.samples.get(source.folder, {})
 
         def upload(name: str) -> tuple[str, int]:
             until_ms = safe_ms(samples, name) if _is_segment(name) else 0
+            # A stored file begins with the time up to which it has all commits, or with 0 if that is unknown.
             content = STAMP.pack(until_ms) + self._read(source, key_of(name))
             file = TailFile(self._job.progress.cluster_id, last_backup, source.folder, name)
             self._repository.write_checked(file.path, content)
@@ -190,7 +208,8 @@ class _Steps:
         """Return the name of the newest backup in the store. Raises BackupError if it has none, or only interim ones."""
         names = self._repository.all_names()
         if all(map(is_interim, names)):
-            self._repository.existing_names()  # which raises: without a backup, nothing that follows one is of any use
+            # This call raises the error that there is no regular backup, without which WAL and interim backups are of no use.
+            self._repository.existing_names()
         return max(names, default="")
 
     def _check_for_rival(self, newest: str) -> None:
@@ -199,7 +218,7 @@ class _Steps:
         self._findings.rival = "" if is_own else newest
 
     def take_interim(self) -> Progress:
-        """Take an interim backup. It has at least what the survey shows, which was taken before."""
+        """Take an interim backup, and return a progress with the checksum of the cluster's files from before the backup began."""
         newest = self._newest_backup()
         self._forget_interim_backups(keep=newest)
         self._check_for_rival(newest)
@@ -217,6 +236,7 @@ class _Steps:
             is_here = row.location == self._job.schedule.location
             is_running = bool(row.expires_ms)
             if is_here and is_interim(row.name) and row.name != keep and not is_running:
+                # Ending a backup as empty removes its record.
                 self._api.send(BACKUP_END(row.name, is_complete=False, is_empty=True))
 
     def _start_of_tail(self, source: Source) -> Shipped:
@@ -249,7 +269,8 @@ def carry_out(job: Job, api: AdminClient) -> TaskReport:
 def main() -> None:
     """Read a job from standard input, and write its report to standard output."""
     job = msgspec.json.decode(sys.stdin.buffer.readline(), type=Job)
-    if job.task is Task.INTERIM:  # shipping keeps its priority, since it bounds what a disaster loses
+    # An interim backup runs at a low priority. Shipping does not, because its delay is what a disaster would lose.
+    if job.task is Task.INTERIM:
         yield_to_parent(BATCH_NICENESS)
     end_with_monitor()
     report = carry_out(job, AdminClient(job.consoles, job.profile, job.authorization))

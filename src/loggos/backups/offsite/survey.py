@@ -3,6 +3,11 @@
 A `Survey` lists the backups, and a `Source` for each database: the newest WAL segment in its archive (a bucket in the file
 store), and the position (LSN) that its primary has reached. A schedule's `Progress` says what its store has received. status.py
 compares the two. The cost of a survey does not grow with the size of an archive.
+
+To *ship* is to copy a PostgreSQL database's archived WAL to a *store*, the folder or bucket with a schedule's backups. An archive
+has a folder for each *generation*, which begins when the database is created, recovered or upgraded. The *fleet* is the part of
+Loggos that runs workloads, including the databases. Patroni manages each database's fail-over, and keeps its state in *znodes*,
+the cluster's ZooKeeper nodes.
 """
 
 from __future__ import annotations
@@ -42,11 +47,14 @@ if TYPE_CHECKING:
     from loggos.node.state_machine_registry import StateMachineRegistry
     from loggos.operations.problems.model import Problem
 
-DRILL_PREFIX: Final = f"{ARCHIVE_PREFIX}drill--"
-_ARCHIVES_MAX: Final = 256  # so that a `Progress` fits into a setting
-_LAST_FOLDERS: Final = 64  # of WAL, among which the newest segment is looked for
-_IDLE_BYTES: Final = 96  # a segment's header, and the list of running transactions that may follow a switch
-_IDLE_MS: Final = 30_000  # A commit can be as short as that list, but PostgreSQL logs another list within 25 s after it.
+DRILL_PREFIX: Final = f"{ARCHIVE_PREFIX}drill--"  # begins the name of the temporary bucket of a drill, a trial recovery
+_ARCHIVES_MAX: Final = 256  # Only this many archives are surveyed, so that a `Progress` fits into one row of the settings.
+_LAST_FOLDERS: Final = 64  # The newest segment is looked for only in this many of the last folders of WAL.
+# An idle primary writes at most this much into a fresh WAL segment: the header, and a list of the running transactions.
+_IDLE_BYTES: Final = 96
+# A commit can be as short as that list. But PostgreSQL logs another list within 25 s after a commit, so a position that has
+# stayed within _IDLE_BYTES for this long shows that there was no commit.
+_IDLE_MS: Final = 30_000
 
 
 def buckets_in(tree: InodeTree) -> list[str]:
@@ -62,19 +70,23 @@ def take_survey(registry: StateMachineRegistry, now_ms: int) -> Survey:
     if files is None or ROOT not in files.tree.directories:
         return Survey([], backups)
     fleet = cast("FleetTables | None", registry.machines.get(FLEET))
+    # The workload to which each archive belongs, by the name of the bucket.
     owners = {managed_of(fleet.spec_of(row)).archive(row.name): row for row in fleet.workloads} if fleet else {}
     buckets = buckets_in(files.tree)
     sources = [source for bucket in buckets if (source := _source(registry, files.tree, bucket, owners.get(bucket), now_ms))]
-    # Each batch of changes to files replaces the receipt of its node, so this checksum changes whenever the files do.
+    # The file system keeps a receipt for each node's latest batch of changes, so this checksum changes whenever the files do.
     changes = zlib.crc32(msgspec.json.encode(sorted((receipt.node, receipt.done) for receipt in files.receipts)))
     is_drilling = any(bucket.startswith(DRILL_PREFIX) for bucket in buckets)
     return Survey(sources, backups, changes if files.tree.root.children else 0, is_drilling)
 
 
 def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner: Workload | None, now_ms: int) -> Source | None:
-    """Describe the current generation of the archive `bucket`, or return None if it lacks a folder for WAL or base backups."""
+    """Describe the current generation of the archive `bucket`, or return None if it lacks a folder for WAL or base backups.
+
+    `owner` is the database's workload, or None if the database was removed and only its archive is left.
+    """
     database = owner.name if owner else bucket.removeprefix(ARCHIVE_PREFIX)
-    revision = owner.stable if owner else 0
+    revision = owner.stable if owner else 0  # the last version of the database's specification that was fully rolled out
     namespace = namespace_of(database)
     generation = founded_generation(_znode(registry, f"{namespace}/{GENERATION_ZNODE}"))
     folder = tree.resolve([bucket, str(generation)]).node
@@ -84,8 +96,9 @@ def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner:
         return None
     newest = _newest(tree, wals)
     is_stopped = owner is None or owner.is_stopped
-    scope = f"{namespace}/{generation}"
-    recorded = _znodes(registry).get(f"{scope}/status".encode())  # Patroni writes it only when it changes.
+    scope = f"{namespace}/{generation}"  # the znode below which Patroni keeps this generation's state
+    # Patroni writes this znode, whose field "optime" is the primary's LSN, only when its content changes.
+    recorded = _znodes(registry).get(f"{scope}/status".encode())
     age_ms = now_ms - recorded.mtime if recorded else 0
     lsn = primary_position(lambda name: _znode(registry, f"{scope}/{name}"), newest, is_stopped=is_stopped, age_ms=age_ms)
     source = Source(database, f"/{bucket}/{generation}", folder.id, revision, newest, wals.files, base.length, lsn)
@@ -94,15 +107,18 @@ def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner:
 
 
 def primary_position(znode: Callable[[str], bytes], newest: str, *, is_stopped: bool, age_ms: int) -> int:
-    """Return the LSN in Patroni's znodes, or 0 if it may be outdated or is on a later timeline than the segment `newest`.
+    """Return the LSN up to which a primary may have commits, or 0 if that is unknown.
 
-    The LSN has not changed for `age_ms`. If that shows its segment to have no commit, the result is the segment's start.
+    `znode` reads one of Patroni's znodes by its name, and `age_ms` is the time for which the recorded LSN has not changed. The
+    position is unknown if the record may be outdated, or is on a later timeline than `newest`, the newest archived segment. If
+    the LSN's segment has no commit, the result is the start of that segment, which therefore need not be shipped.
     """
     timeline = 1
     with suppress(msgspec.MsgspecError, UnicodeError, IndexError, TypeError):
         history = msgspec.json.decode(znode("history"), type=list[list[Any]])
         timeline += history[-1][0]  # Each entry begins with the number of a timeline that has ended.
-    is_current = is_stopped or znode("leader")  # A primary that is cut off can still commit.
+    # If no instance holds Patroni's leader lock, a primary may be cut off, and still commit without updating the record.
+    is_current = is_stopped or znode("leader")
     newest_timeline = newest[:8]  # A segment's name begins with its timeline, in hexadecimal.
     if not is_current or newest_timeline < f"{timeline:08X}":
         return 0
@@ -151,9 +167,11 @@ def _progresses(registry: StateMachineRegistry) -> Iterator[tuple[Progress, str]
 
 
 def all_losses(registry: StateMachineRegistry, now_ms: int, *, has_leader: bool, positions: Mapping[str, int] = {}) -> list[Loss]:
-    """Return what each database would lose, for each schedule. Without a leader, commits continue but are not recorded.
+    """Return what each database would lose in a disaster, for each schedule.
 
-    `positions` has the answers of the primaries that were asked for their LSN just before, with 0 for those that gave none.
+    A recorded LSN is treated as unknown in two cases. The first is that the cluster has no leader, since commits then continue
+    but are not recorded. The second is that the primary has written beyond the record, or has not responded: `positions` has the
+    LSNs of the primaries that were asked just before, with 0 for no response.
     """
     survey = take_survey(registry, now_ms)
     sources = []
@@ -166,7 +184,7 @@ def all_losses(registry: StateMachineRegistry, now_ms: int, *, has_leader: bool,
 
 
 def offsite_problems(registry: StateMachineRegistry, now_ms: int) -> list[Problem]:
-    """Return the problems of all schedules."""
+    """Return a problem, to be shown to operators, for each schedule whose store is falling behind."""
     problems: list[Problem] = []
     for progress, location in _progresses(registry):
         problems += status.problems(take_survey(registry, now_ms), progress, location, now_ms)

@@ -1,7 +1,9 @@
-"""Restores one topic, path or table from a backup into a running cluster (docs/decisions/backups.md).
+"""Restores one topic, path or table from a backup into a running cluster.
 
-Each is written under a staging name, and published by one atomic step that fails if the target exists.
+The data are written under a temporary name, as any client would write them. One atomic step then gives them their final name, and
+fails if that name exists.
 
-A restored topic does not keep its offsets, because installing its segments directly would need a second write path, and would
-bring along producer ids that are still in use.
+The records of a restored topic get different offsets, because they are produced again. Keeping the offsets would mean installing
+the topic's segment files directly. That would need a second write path, and would bring along the ids of Kafka producers that are
+still in use.
 """

@@ -2,6 +2,10 @@
 
 A *restore drill* recovers a copy of a database from a backup, and checks it. It passes, fails because the backup is damaged, or
 stays unfinished for another reason, in which case it is retried.
+
+A *location* is a folder or bucket that holds backups. A backup makes a drill *due* if the schedule's period for drills has
+passed. The records are part of the location's status, which is stored in one row of the cluster's replicated settings. `wall_ms`
+and the other points in time are Unix times in milliseconds.
 """
 
 from __future__ import annotations
@@ -18,11 +22,12 @@ if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
     from loggos.fleet.state.tables import FleetTables
 
-RETRY_MS: Final = 30_000  # after a drill that could not finish; doubles with each one
-_DOUBLINGS_MAX: Final = 7
-_ERROR_CHARS_MAX: Final = 500
-_ALL_ERRORS_CHARS_MAX: Final = 16_000  # a status must fit into a setting, also if every database fails
-# A drill is due after this share of its period, so that a backup that begins a little early does not postpone it by a whole one.
+RETRY_MS: Final = 30_000  # the delay before an unfinished drill is retried. It doubles with each further attempt.
+_DOUBLINGS_MAX: Final = 7  # so the longest delay is 64 minutes
+_ERROR_CHARS_MAX: Final = 500  # The error of one drill is cut to this length.
+_ALL_ERRORS_CHARS_MAX: Final = 16_000  # for all databases together, so that the status fits into its row even if all fail
+# A drill is due after this share of its period. Otherwise a backup that begins slightly early would postpone the drill until the
+# next backup.
 _DUE_SHARE: Final = 0.9
 
 
@@ -30,12 +35,12 @@ class Drill(msgspec.Struct, frozen=True, omit_defaults=True):
     """How a drill of the named backup has ended. An `error` that is not `is_damage` says nothing about the backup."""
 
     backup: str
-    wall_ms: int
+    wall_ms: int  # when the drill ended
     error: str = ""
     is_damage: bool = False
-    return_ms: int = 0  # from the first read of the store until the copy could have served
-    duration_ms: int = 0  # with the checks
-    last_commit_ms: int = 0  # in the copy, or 0 if there was none after its base backup
+    return_ms: int = 0  # the recovery time, from the first read of the backup until the copy could have served
+    duration_ms: int = 0  # the time of the whole drill, including the checks of the copy
+    last_commit_ms: int = 0  # the time of the copy's last commit, or 0 if there was none after its base backup
 
     @property
     def result(self) -> str:
@@ -46,7 +51,11 @@ class Drill(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class DrillRecord(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`last` is the latest drill that has passed or failed. `unfinished` is the latest of the `attempts` after that one."""
+    """The state of one database's drills.
+
+    `last` is the latest drill that has passed or failed. `attempts` counts the unfinished drills since then, and `unfinished` is
+    the latest of those.
+    """
 
     last: Drill | None = None
     unfinished: Drill | None = None
@@ -65,14 +74,22 @@ Drills = dict[str, DrillRecord]  # by database
 
 
 def drilled_databases(fleet: FleetTables) -> dict[str, WorkloadSpec]:
-    """Return the databases that must be restorable from their archives: those that have started once, and are not given up."""
+    """Return the specifications of the databases that need drills, by name. `fleet` has the cluster's workloads.
+
+    A database needs drills once a rollout of it has completed (`stable`), unless it was removed, or is stopped and has no volumes
+    left.
+    """
     kept = (row for row in fleet.workloads if not row.is_removed and (not row.is_stopped or fleet.has_volumes(row.name)))
     specs = (fleet.spec_of(row) for row in kept if row.stable)
     return {spec.name: spec for spec in specs if managed_of(spec).is_drilled}
 
 
 def needs_drill(record: DrillRecord | None, every_ms: int | None, now_ms: int) -> bool:
-    """Return whether a drill must follow a backup that begins at `now_ms`."""
+    """Return whether a drill must follow a backup that begins at `now_ms`.
+
+    `every_ms` is the period of drills, or None if they are off. A drill is needed if none has had a result yet, one is still due,
+    the last has failed, or the period has nearly passed.
+    """
     if every_ms is None:
         return False
     if record is None or record.last is None:
@@ -82,7 +99,10 @@ def needs_drill(record: DrillRecord | None, every_ms: int | None, now_ms: int) -
 
 
 def after_backup(drills: Drills, needed: Mapping[str, bool], began_ms: int, now_ms: int) -> Drills:
-    """Return the records after a backup. `needed` says for each of its databases whether it `needs_drill`."""
+    """Return the records after a backup that began at `began_ms`, with the needed drills due.
+
+    `needed` has the result of `needs_drill` for each database in the backup. The records of other databases are dropped.
+    """
     records = {name: drills.get(name, DrillRecord()) for name in needed}
     return {
         name: replace(requested(record, now_ms), backup_ms=began_ms) if needed[name] else replace(record, due_ms=0)
@@ -96,12 +116,13 @@ def requested(record: DrillRecord, now_ms: int) -> DrillRecord:
 
 
 def next_drill(drills: Drills) -> tuple[int, str] | None:
-    """Return the earliest time of the next drill, and its database."""
+    """Return the time from which the next due drill may start (0 for at once) and its database, or None if no drill is due."""
     return min(((record.retry_ms, name) for name, record in drills.items() if record.due_ms), default=None)
 
 
 def after_drill(drills: Drills, database: str, drill: Drill, speed: float = 1.0) -> Drills:
     """Return the records after a drill. `speed` divides the delay of a retry."""
+    # The databases share the space for errors. The 1 stands for this database, which may have no record yet.
     error_chars_max = min(_ERROR_CHARS_MAX, _ALL_ERRORS_CHARS_MAX // (len(drills) + 1))
     drill = replace(drill, error=drill.error[:error_chars_max])
     record = drills.get(database, DrillRecord())

@@ -1,4 +1,11 @@
-"""The endpoints that read and add to the cluster's records of each backup location."""
+"""The admin API endpoints that read and add to the cluster's records of each *location*, a folder or bucket with backups.
+
+Backup commands run on a client, and report their results here, so that the cluster can alert on failures. A *prune* deletes old
+backups, and a *restore drill* tests a backup by recovering a scratch copy of a database.
+
+Each `Endpoint` has a path, the right that a caller needs, the types of the arguments and of the reply, and the feature level (the
+version of the cluster's protocol) of the first release that serves it.
+"""
 
 from types import NoneType
 from typing import Annotated, Final, Literal
@@ -13,9 +20,10 @@ from loggos.protocols.api.rights import Right
 
 
 class CommandResult(Arguments, frozen=True):
-    """The arguments of the admin API call that reports how a backup command has ended. `error` is empty after a success.
+    """The arguments of the admin API call that reports how a backup command has ended.
 
-    `warning` is what the stored backup `name` lacks.
+    `error` is empty after a success. `is_damage` means that the error shows stored data to be damaged. If the backup `name` was
+    stored but is incomplete, `warning` says which data it lacks.
     """
 
     location: Annotated[str, msgspec.Meta(max_length=LOCATION_CHARS_MAX)]
@@ -34,6 +42,7 @@ class Drilled(Arguments, frozen=True):
     drill: Drill
 
 
+# Returns the backups, the schedule and the status of each location.
 BACKUP_DESTINATIONS: Final = Endpoint("backup/destinations", Right.BACKUP, Arguments, list[Destination], level=6)
 BACKUP_REPORT: Final = Endpoint("backup/report", Right.BACKUP, CommandResult, NoneType, level=6)
 BACKUP_DRILLED: Final = Endpoint("backup/drilled", Right.BACKUP, Drilled, NoneType, level=7)

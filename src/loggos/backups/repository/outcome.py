@@ -1,15 +1,19 @@
-"""The verdict on a stored backup. Every command, problem and page takes it from here, however the backup was taken."""
+"""Whether a stored backup is complete, or lacks the latest data of some database or volume.
+
+Commands, alerts and the web console all use `Outcome`, so they agree on a backup, whether a user or a schedule has taken it.
+"""
 
 from __future__ import annotations
 
 import re
 from typing import Final, NamedTuple
 
-_BETWEEN_WARNINGS: Final = re.compile(r"; (?=the backup )")  # Each warning of a manifest begins with these words.
+# Splits joined warnings. A warning may itself contain "; ", but each begins with the words "the backup".
+_BETWEEN_WARNINGS: Final = re.compile(r"; (?=the backup )")
 
 
 class Outcome(NamedTuple):
-    """A stored backup. `warnings` name the databases and volumes whose latest data it lacks."""
+    """A stored backup with its `size` in bytes. `warnings` name the databases and volumes whose latest data it lacks."""
 
     name: str
     size: int
@@ -17,7 +21,7 @@ class Outcome(NamedTuple):
 
     @classmethod
     def from_warning(cls, name: str, size: int, warning: str) -> Outcome:
-        """Return the outcome whose `warning` a location's status has recorded."""
+        """Return the outcome for warnings that were joined into one line, which is the form in which the cluster records them."""
         return cls(name, size, tuple(_BETWEEN_WARNINGS.split(warning)) if warning else ())
 
     @property

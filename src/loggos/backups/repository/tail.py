@@ -1,13 +1,17 @@
 """The paths of the data that a repository receives between its regular backups, and which of them a prune deletes.
 
+A *repository* is the set of backups in one folder or bucket, and a *prune* deletes the old ones. A backup is a manifest that
+lists stored *objects*, and its name sorts by time. Between regular backups, two kinds of files are added:
+
     backups/TIME-eeeeeeee.json          an *interim* backup, which the cluster takes by itself (backups/offsite/)
     wal/CLUSTER/AFTER.FOLDER.NAME       a WAL segment or timeline history. These files are the *tail* of the backup AFTER.
 
-An interim backup also has a mark in replaced/. A release that does not know interim backups thus keeps its objects, and does not
-count it as a backup.
+An interim backup also has an empty file in replaced/, which marks backups that a prune does not count. An earlier release that
+does not know interim backups thus keeps their objects, and does not take them for regular backups.
 
-CLUSTER is the id of the cluster, which every restore changes. FOLDER is the inode id of the generation in the archive, which is
-never reused. AFTER is the last backup that had begun when the file was in the archive, so every later backup contains the file.
+CLUSTER is the id of the cluster, which every restore changes. FOLDER identifies a database since its last creation, recovery or
+upgrade: it is the inode id of its folder of archived WAL in the cluster, which is never reused. NAME is PostgreSQL's name of the
+file. AFTER is the last backup that had begun when the file was archived, so every later backup contains the file.
 """
 
 from __future__ import annotations
@@ -21,8 +25,9 @@ from loggos.backups.messages import BackupError
 if TYPE_CHECKING:
     from loggos.backups.repository.repository import Repository
 
-INTERIM_TOKEN: Final = "eeeeeeee"  # in place of the random end of a backup's name
-_PATH: Final = re.compile(r"wal/(\d+)/\.?(\d{8}T[\d.]{10}Z-[0-9a-f]{8})\.(\d+)\.(.+)")  # a dot begins an unfinished write
+INTERIM_TOKEN: Final = "eeeeeeee"  # ends the name of an interim backup, where a regular one has 8 random hexadecimal digits
+# Captures CLUSTER, AFTER (a timestamp and 8 hexadecimal digits), FOLDER and NAME. A dot before AFTER marks an unfinished write.
+_PATH: Final = re.compile(r"wal/(\d+)/\.?(\d{8}T[\d.]{10}Z-[0-9a-f]{8})\.(\d+)\.(.+)")
 
 
 class TailFile(NamedTuple):
@@ -64,14 +69,17 @@ def _parse(path: str) -> TailFile | None:
 
 
 class Trimming(NamedTuple):
-    """What a prune does about interim backups and tails. It deletes `outdated` in order, before any object."""
+    """What a prune keeps and deletes of the interim backups and tails. It deletes `outdated` in order, before any object."""
 
-    needed: set[str]  # the objects of the interim backups that stay
-    outdated: dict[str, int]  # the sizes of files, by path
+    needed: set[str]  # the hashes of the objects that the remaining interim backups use
+    outdated: dict[str, int]  # the files to delete, with their sizes in bytes. Manifests and marks count as 0.
 
 
 def plan_trimming(repository: Repository, kept: Collection[str]) -> Trimming:
-    """Keep the interim backups after the newest of the `kept` backups, and the tail after the oldest."""
+    """Return what a prune must keep and delete, given the names of the regular backups that are `kept`.
+
+    An interim backup is outdated once a kept backup is newer. A file of a tail is outdated once every kept backup contains it.
+    """
     from loggos.backups.stores.store import StoreError
 
     needed: set[str] = set()
@@ -86,7 +94,8 @@ def plan_trimming(repository: Repository, kept: Collection[str]) -> Trimming:
         except StoreError:
             raise
         except BackupError:
-            pass  # No restore can use it, and a verification reports it.
+            # The manifest is damaged, so no restore can use this backup's objects. A verification reports the damage.
+            pass
     outdated |= {f"replaced/{name}": 0 for name in repository.entries("replaced") if is_interim(name) and name < newest}
     for path, size in repository.sizes("wal").items():
         file = _parse(path)

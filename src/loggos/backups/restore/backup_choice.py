@@ -1,4 +1,8 @@
-"""Chooses the backup from which a whole cluster is restored."""
+"""Chooses the backup from which a whole cluster is restored.
+
+Besides the *regular* backups, a repository has *interim* ones, which the cluster takes by itself in between, and which copy no
+volumes (the local directories of services). It also has the *tail*: the databases' WAL that was copied after a backup.
+"""
 
 from __future__ import annotations
 
@@ -23,9 +27,10 @@ def choose_restore(
     is_rehearsal: bool,
     is_latest: bool,
 ) -> Restore:
-    """Return the restore of the backup with this name, or of the newest usable one for "". Raises BackupError.
+    """Return the restore of the backup named `backup`, or of the newest usable one for "". Raises BackupError.
 
-    The commits that have followed a named backup are restored only if `is_latest`. `keys` decrypt the fleet's secrets.
+    The tail is restored with the newest backup, but with a named one only if `is_latest`. `keys` decrypt the applications'
+    secrets. `is_rehearsal` restores a cluster for practice, which serves its data but runs no workloads.
     """
     warnings: list[str] = []
     if backup:
@@ -34,14 +39,16 @@ def choose_restore(
         manifest, warnings = latest_backup(repository, progress)
     regular = manifest
     if is_interim(manifest.name):  # An interim backup has the volumes of the regular backup before it.
-        with suppress(BackupError):  # which is also raised for the name "-", if there is no earlier backup
+        # Without an earlier backup, the invalid name "-" raises BackupError, and `regular` stays the interim backup.
+        with suppress(BackupError):
             earlier = [name for name in repository.names() if name < manifest.name]
             regular = repository.manifest(max(earlier, default="-"))
     for warning in warnings:
         warn(f"{warning}, so an earlier backup is used")
+    # `unsaved` has a warning for each database or volume whose latest data the backup lacks.
     for warning in regular.unsaved.values():
         warn(f"{warning}. To restore an earlier backup, see `loggos backup ls`, and name it with --backup")
     with_tail = is_latest or not backup
     restore = Restore(repository, manifest, progress, saved_keys=keys, is_rehearsal=is_rehearsal, with_tail=with_tail)
-    restore.volumes_ms = regular.wall_ms
+    restore.volumes_ms = regular.wall_ms  # the time from which the volumes' data are
     return restore

@@ -5,6 +5,13 @@ driver copies the database's newest base backup and its WAL from the store into 
 `init --restore` would bring them back. It exchanges messages with the task through that task's standard input and output.
 
 A drill that passes leaves a *mark* in the store's folder drilled/, so that a prune keeps the last backup that is known to work.
+
+The *fleet* is the part of Loggos that runs workloads on the nodes, and a *fleet file* configures them. The *store* is the folder
+or bucket with the backups, and a *prune* deletes old ones. A database's *archive* has its base backups and WAL, by *key* (path),
+with a folder for each *generation*, which begins when the database is created, recovered or upgraded. An *interim* backup is one
+that the cluster took by itself between the scheduled ones.
+
+A drill passes, fails because the backup is damaged, or stays *unfinished* for a reason that says nothing about the backup.
 """
 
 from __future__ import annotations
@@ -52,11 +59,12 @@ if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
     from loggos.security.profile import Profile
 
-RETRY_S: Final = SESSION_SILENCE_MS / 1000  # after which the node has ended the task
+# Requests are retried for this long. After that much silence, the node has ended the task anyway.
+RETRY_S: Final = SESSION_SILENCE_MS / 1000
 FILES_RESERVE_BYTES: Final = 512 << 20  # stays free in Loggos files, for the archives of the live databases
-_POLL_S: Final = 0.5
+_POLL_S: Final = 0.5  # the time between two keep-alives to the task while its bucket is being filled
 _SESSION_SUFFIX: Final = "-drill"
-_ERROR_BYTES_MAX: Final = 1_000  # of the end of a task's standard error, whose last line explains a crash
+_ERROR_BYTES_MAX: Final = 1_000  # This much of the end of a task's standard error is kept, as its last line explains a crash.
 
 
 class _UnfinishedError(LoggosError):
@@ -72,6 +80,7 @@ def _newest_manifest(repository: Repository) -> Manifest:
     interim = repository.manifest(newest)
     before = _generation_folders(repository, regular)
     after = _generation_folders(repository, interim)
+    # These are sets, so the test is whether the regular backup has every generation that the interim one has.
     return regular if after <= before else interim
 
 
@@ -81,7 +90,11 @@ def _generation_folders(repository: Repository, manifest: Manifest) -> set[int]:
 
 
 class BackupDrills:
-    """The databases in one backup, by default the newest that has their present generations. Raises BackupError."""
+    """Runs drills of the `databases` in one backup. The constructor raises BackupError.
+
+    Without a `name`, the backup is the newest one that has the databases' present generations. Only a drill of the newest backup
+    also replays the WAL that was copied to the store after the backup.
+    """
 
     def __init__(self, repository: Repository, name: str = "") -> None:
         self._repository = repository
@@ -99,6 +112,7 @@ class BackupDrills:
             if not report.error and not is_interim(self.manifest.name):
                 self._repository.write(f"drilled/{self.manifest.name}.{_digest(database)}", b"")
         except (LoggosError, OSError) as error:
+            # A StoreError is a BackupError too, but shows only that the store could not be read.
             is_damage = isinstance(error, BackupError) and not isinstance(error, StoreError)
             report = DrillReport(str(error), is_damage)
         if report.is_damage and self.manifest.name not in self._repository.all_names():
@@ -124,7 +138,8 @@ class BackupDrills:
         base, keys = needed_objects(archive.contents, archive.generation, archive.flushed)
         fs = LoggosFileSystem(fleet.cluster, profile=fleet.profile or False)
         _require_room(fs, sum(archive.sizes[key] for key in keys))
-        disk_bytes = base.size_bytes + 2 * FETCH_AHEAD * SEGMENT_BYTES  # for the WAL that is fetched and replayed
+        # The task's disk holds the base backup and two batches of WAL segments, for what is fetched and what is replayed.
+        disk_bytes = base.size_bytes + 2 * FETCH_AHEAD * SEGMENT_BYTES
         request = Request(spec.name, spec.postgres, disk_bytes, _present_query(fleet, spec))
         with ExitStack() as stack:
             task = _Task(fleet, spec, progress)
@@ -139,7 +154,8 @@ class BackupDrills:
             shown_bytes = -1
             while wait([copying], _POLL_S).not_done:
                 task.keep_alive()
-                if copy.done_bytes != shown_bytes:  # so that a schedule notices a store that hangs
+                # Progress is reported only if bytes were copied, so that a schedule notices a store that hangs.
+                if copy.done_bytes != shown_bytes:
                     shown_bytes = copy.done_bytes
                     progress("reading the backup", shown_bytes, max(shown_bytes, copy.total_bytes))
             copy_ms = copying.result()
@@ -166,7 +182,8 @@ def needed_objects(contents: Contents, generation: int, flushed: str) -> tuple[B
         raise BackupError(f"the archive ends too early, because the WAL segment {flushed_segment} is missing")
 
     base_keys = [key for key in archived.sizes if key.startswith(f"{generation}/base/{base.id}/")]
-    if any(map(_is_tablespace, base_keys)):  # Barman would unpack those where the live ones are.
+    # Barman, the tool that restores the base backup, would unpack a tablespace over that of the live database.
+    if any(map(_is_tablespace, base_keys)):
         raise _UnfinishedError("it has a tablespace, which a drill cannot restore without touching the original")
     replayed_keys = [key for name, key in wal.items() if name not in segments or name >= base.first_segment]
     return base, base_keys + replayed_keys
@@ -179,7 +196,11 @@ def _is_tablespace(key: str) -> bool:
 
 
 def _present_query(fleet: FleetClient, saved: WorkloadSpec) -> str:
-    """Return the `drill_query` that the fleet file has at present, so that a mistake in it can be corrected without a backup."""
+    """Return the database's `drill_query`, the user's SQL that checks the recovered copy.
+
+    The present query is preferred to the `saved` one in the backup, so that a mistake in it can be corrected without another
+    backup.
+    """
     if not fleet.send(FLEET_LIST(names=(saved.name,)), retry_s=RETRY_S).workloads:
         return saved.drill_query
     return fleet.send(FLEET_SHOW(name=saved.name), retry_s=RETRY_S).spec.drill_query
@@ -229,13 +250,17 @@ class _Copy:
                 self.done_bytes += len(data)
 
     def delete(self) -> None:
-        """Delete the bucket. If that fails, an agent does it."""
+        """Delete the bucket. If that fails, a node cleans it up later."""
         with suppress(LoggosError, OSError):
             self._fs.api.delete(self._path, True)
 
 
 class _Task:
-    """The task of one drill, which is reached like the session of `loggos fleet exec`. Its methods raise LoggosError."""
+    """The fleet task that recovers one drill's copy. Its methods raise LoggosError.
+
+    It is reached like a command of `loggos fleet exec`, by polling its output and writing to its input. It receives one `Request`
+    as JSON, and writes one `Message` per line. The end of its input signals that its bucket is filled.
+    """
 
     def __init__(self, fleet: FleetClient, spec: WorkloadSpec, progress: Progress) -> None:
         self._fleet = fleet
@@ -244,12 +269,12 @@ class _Task:
         self._name = spec.name[: NAME_CHARS_MAX - len(_SESSION_SUFFIX)] + _SESSION_SUFFIX
         self._id = os.urandom(4).hex()
         self._written_bytes = 0
-        self._output_bytes = 0  # that were read from standard output
-        self._error_bytes = 0  # and from standard error
-        self._partial_line = b""  # of standard output
+        self._output_bytes = 0  # the bytes read from standard output so far
+        self._error_bytes = 0  # the bytes read from standard error so far
+        self._partial_line = b""  # the unfinished last line of standard output
         self._errors = b""  # the end of standard error
         self._latest = Message("preparing")
-        self._waiting = ""  # why no node has taken it
+        self._waiting = ""  # why no node has taken the task yet
 
     def open(self) -> str:
         """Submit the task, and return its bucket."""
@@ -285,7 +310,8 @@ class _Task:
     def _write(self, data: bytes, *, is_last: bool = False) -> None:
         request = EXEC_WRITE(self._name, self._id, offset=self._written_bytes, data=data, is_last=is_last)
         while not self._fleet.send(request, retry_s=RETRY_S):  # The task has not accepted the data yet.
-            self._read()  # which raises if it has ended
+            # This waits a moment, and raises if the task has ended.
+            self._read()
         self._written_bytes += len(data)
 
     def _read(self) -> SessionNews:
@@ -297,6 +323,7 @@ class _Task:
             self._take_output(output, errors)
         if self._latest.step not in ("", READY):
             self._progress(self._latest.step, self._latest.done_bytes, self._latest.total_bytes)
+        # The node's note on the task's state is worded for `loggos fleet exec`, and is adapted for a drill.
         note = news.get("note", "").replace("the command", "its task")
         if (exit_code := news.get("exit_code")) is not None:
             raise _UnfinishedError(self._why_ended(note, exit_code))
@@ -315,6 +342,7 @@ class _Task:
                 self._latest = msgspec.json.decode(line, type=Message)
 
     def _why_ended(self, note: str, exit_code: int) -> str:
+        """Return why the task has ended without a report: it found no node, the node's `note` says why, or it crashed."""
         if has_found_no_node(note):
             return f"there is no room for the copy on any node. {self._waiting}".rstrip(". ")
         _, _, last_line = self._errors.decode(errors="replace").strip().rpartition("\n")
@@ -322,12 +350,15 @@ class _Task:
 
 
 def _digest(database: str) -> str:
-    """Return what stands for a database in the name of a mark, which the store sees even if it is encrypted."""
+    """Return a hash of a database's name, for use in a mark. The names of files are visible even in an encrypted store."""
     return hashlib.sha256(database.encode()).hexdigest()[:16]
 
 
 def drilled_backups(repository: Repository) -> set[str]:
-    """Return the last backup that has passed a drill, for each database that the newest backup has. Raises StoreError."""
+    """Return the last backup that has passed a drill, for each database that the newest backup has. Raises StoreError.
+
+    A prune keeps these backups.
+    """
     names = repository.names()
     last_passed = {}  # by the digest of the database
     for mark in sorted(repository.entries("drilled")):
@@ -340,6 +371,7 @@ def drilled_backups(repository: Repository) -> set[str]:
         present = set(map(_digest, BackupDrills(repository, names[-1]).databases))
     except StoreError:
         raise
-    except BackupError:  # The newest one is damaged.
+    # The newest backup is damaged, so every database with a mark is assumed to exist still.
+    except BackupError:
         present = set(last_passed)
     return {backup for digest, backup in last_passed.items() if digest in present}

@@ -1,6 +1,7 @@
-"""The job and the messages of the child process that runs one step of a backup schedule, such as a backup or a prune.
+"""The input and the messages of the child process that runs one step of a backup schedule.
 
-The child ends itself unless its parent, the node's monitor, calls `renew` at least every `lease_s` seconds.
+A step takes a backup, verifies one, deletes old ones, or tests the recovery of a database. The parent is the *monitor*, a node's
+process for background work. The child ends itself unless the monitor calls `StepProcess.renew` at least every `lease_s` seconds.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ class Job(msgspec.Struct, frozen=True):
 
     step: Step
     schedule: Schedule
-    access: Access
-    status: Status
-    consoles: tuple[str, ...]
-    profile: Profile | None
-    authorization: str
+    access: Access  # the URL, credentials and passphrase of the store that holds the backups
+    status: Status  # the results of the schedule's earlier steps
+    consoles: tuple[str, ...]  # the addresses of the nodes' admin API
+    profile: Profile | None  # the credentials for that API on a secured cluster
+    authorization: str  # the Authorization header for that API, as an alternative to `profile`
     data: str
     lease_s: float
     cluster: str = ""  # the node's ZooKeeper address
@@ -33,11 +34,11 @@ class Message(msgspec.Struct, frozen=True):
     done_bytes: int = 0
     total_bytes: int = 0
     result: Result | None = None
-    phase: str = ""
+    phase: str = ""  # what the child is doing, in words
 
 
 class StepProcess(BackupChild[Message]):
-    """A running step."""
+    """The monitor's handle on a running step. Creating it starts the child."""
 
     def __init__(self, job: Job) -> None:
         super().__init__("loggos.backups.scheduled.schedule_steps", job.step, job, Message)

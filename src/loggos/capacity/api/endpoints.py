@@ -1,4 +1,11 @@
-"""The endpoints of `loggos plan`, and the one with which a dry run checks whether a release fits."""
+"""Declares the API endpoints for capacity planning: those of `loggos plan`, and the check behind `apply --dry-run`.
+
+A *release* is one deployment of an application's *workloads*, its services and batch tasks. A *plan* forecasts the cluster's use
+of resources. The cluster keeps one forecast per day, so that a later plan can compare it with what happened.
+
+The *agent*, a process on each node, serves these endpoints. Each has a name, the right that a caller needs, the types of the
+arguments and of the reply, and the feature level (the version of the cluster's protocol) from which it is served.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +22,17 @@ from loggos.fleet.state.measurements import Measurement
 from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import FleetRight
 
-HISTORY_DAYS: Final = 400  # the hourly history's length; an older forecast could be compared with nothing
-PEAKS_MAX: Final = 12  # of one resource in one forecast
+HISTORY_DAYS: Final = 400  # how long hourly metrics are kept. An older forecast could not be compared with the real use.
+PEAKS_MAX: Final = 12  # the most peaks that one forecast can have for one resource
 
 Resource = Literal["cpu", "memory", "disk"]
 
 
 class Proposal(Arguments, frozen=True):
-    """The arguments of "plan.release". `changed` names the workloads that would get fresh tasks."""
+    """The arguments of "plan.release": the workloads and scheduling queues that a release would apply.
+
+    `changed` names the workloads whose running replicas would be replaced.
+    """
 
     specs: Annotated[tuple[WorkloadSpec, ...], msgspec.Meta(max_length=APPLY_SPECS_MAX)]
     queues: tuple[QueueSpec, ...] = ()
@@ -30,7 +40,7 @@ class Proposal(Arguments, frozen=True):
 
 
 class Peak(msgspec.Struct, frozen=True, array_like=True):
-    """The highest use that is expected within the first `days` of a forecast, with its interval."""
+    """The highest use that is expected within the first `days` of a forecast. `low` and `high` bound its prediction interval."""
 
     days: Annotated[int, msgspec.Meta(ge=1, le=2 * HISTORY_DAYS)]
     value: float
@@ -49,21 +59,25 @@ class KeptForecast(msgspec.Struct, frozen=True):
 
 
 class Keep(Arguments, frozen=True):
-    """The arguments of "plan.keep"."""
+    """The arguments of "plan.keep", which stores today's forecast in the cluster."""
 
     peaks: Peaks
 
 
 class PlanInputs(msgspec.Struct, frozen=True):
-    """The result of "plan.inputs". The tables may be outdated unless `is_current`."""
+    """The result of "plan.inputs": what a plan needs to know about the cluster, apart from its history of metrics.
+
+    `tables` has the scheduler's nodes, workloads and tasks. They may be outdated if `is_current` is False, which means that the
+    responding node has no quorum.
+    """
 
     now_s: int
     tables: Tables
     forecasts: list[KeptForecast]
     is_current: bool = True
     specs: list[WorkloadSpec] = []  # of the workloads that are neither stopped nor temporary
-    measurements: list[Measurement] = []  # the latest of each service
-    members: tuple[Member, ...] = ()  # none from an older agent
+    measurements: list[Measurement] = []  # the latest load test of each service
+    members: tuple[Member, ...] = ()  # the cluster's nodes. An agent of an earlier release sends none.
 
 
 PLAN_RELEASE: Final = Endpoint("plan.release", FleetRight.DEPLOY, Proposal, ReleaseFit, level=6)

@@ -1,6 +1,10 @@
 """Serves "plan.release", by which `apply --dry-run` learns whether its workloads would fit on the cluster's nodes.
 
 capacity/impact/release.py computes the result. This module checks the request, and hides what the user may not view.
+
+A *release* is one deployment of an application's *workloads*, its services and batch tasks. The endpoint is served by the
+*agent*, the process on each node that has the replicated state of all workloads (`machine`). The *proxy* is the built-in workload
+that routes visitors' requests to services.
 """
 
 from __future__ import annotations
@@ -31,7 +35,10 @@ if TYPE_CHECKING:
 
 
 class FitApi:
-    """Serves `routes`. The scheduler runs in the agent, so that the user needs no right to view other workloads."""
+    """Provides the endpoint's handler in `routes`.
+
+    The placement is simulated here and not in the client, so that the user needs no right to view other workloads.
+    """
 
     def __init__(self, context: Agent) -> None:
         self._context = context
@@ -39,6 +46,7 @@ class FitApi:
         self.routes: Routes = route_table(serve(PLAN_RELEASE, self._fit))
 
     async def _fit(self, call: Call, proposal: Proposal) -> ReleaseFit:
+        """Simulate the release in a thread, and return the result without the workloads that the caller may not view."""
         from loggos.capacity.impact.release import masked, release_fit
 
         machine = self._context.machine
@@ -65,7 +73,7 @@ class FitApi:
 
 
 def with_proxy(tables: Tables, specs: Sequence[WorkloadSpec]) -> tuple[WorkloadSpec, ...]:
-    """Return the specifications with that of the proxy, if applying them would start it."""
+    """Return `specs` plus the default proxy if they have the cluster's first route, since applying them would start the proxy."""
     has_proxy = any(built_in(task.workload).serves_routes for task in tables.tasks) or proxy_among(specs)
     if not has_proxy and any(spec.proxied for spec in specs):
         return (*specs, default_proxy())
@@ -73,7 +81,11 @@ def with_proxy(tables: Tables, specs: Sequence[WorkloadSpec]) -> tuple[WorkloadS
 
 
 def known_members(context: Agent) -> tuple[Member, ...]:
-    """Return the cluster's nodes. One counts as down if all of its registered processes are fenced."""
+    """Return the cluster's nodes, with whether each votes and is up.
+
+    A node's processes register in the replicated log, and are *fenced* (shut out) when their heartbeats stop. A node counts as
+    down if it has registered processes, and all of them are fenced.
+    """
     registrations = list(context.members.registrations)
     registered = {registration.node for registration in registrations}
     live = {registration.node for registration in registrations if not registration.is_fenced}

@@ -1,10 +1,16 @@
-"""The loops in the scheduling agent that scale services. They gather the inputs, and decisions.py makes the decisions.
+"""The two loops that autoscale services. They gather the inputs, and `ScalingWindow.decide` chooses the number of replicas.
 
-- After each *sample* of the nodes' metrics, `_check` finds every service's *demand*, and proposes a count of replicas for it.
-- Between the samples, `_read` reads the proxies' counts of requests, so that a *surge* of requests is met within seconds.
+Each node has an *agent*, the process that manages its workloads. Only the agent that is the cluster's scheduler scales. It
+proposes `Scale` commands to the replicated log. A service's *count* is its number of replicas, and its *rule* names the *signal*
+that it is scaled by, such as CPU, the *lag* of a Kafka consumer group, or its *objective* for latency and errors.
 
-A *hold* says why the autoscaler leaves a count as it is: the demand is unknown, or a *limit* keeps more replicas from coming or
-helping. Holds are kept only in memory, since they may change with each sample. Other agents ask for them.
+`_check` runs after each *sample* of the nodes' metrics. It finds each service's *demand*, the total of its signal, which divided
+by the rule's target gives the count. `_read` runs every few seconds in between. It reads the request counters of the *proxies*,
+the load balancers in front of the services, so that a *surge* (more requests than the replicas can answer) is met quickly.
+
+A *hold* explains to the user why a count stays as it is: the demand is unknown, or a *limit* keeps more replicas from starting or
+helping. `Unknown` carries the reason and the advice in both cases. Holds are kept only in memory, since they may change with each
+sample. The other agents request them from this one.
 """
 
 from __future__ import annotations
@@ -40,12 +46,13 @@ from loggos.protocols.service_watch import Traffic
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
-SETTLE_S: Final = 0.25  # from the time of a sample until all nodes have taken it
-GAP_S: Final = 20.0  # by which a check may be late; after a longer pause the windows have a hole, and start again
-LASTING_S: Final = 60.0  # without a known demand, after which a hold counts as lasting; a start or a restart takes less
-LIMIT_GAP_S: Final = 30.0  # for which a limit is still shown after it was last seen, so that it does not flicker
-LAG_S: Final = 120.0  # over which the lag must have grown; a consumer that commits rarely makes it rise and fall
-DATA: Final = "data"  # the kind of a data process's registration
+SETTLE_S: Final = 0.25  # the wait after a sample is due, so that all nodes have taken it
+GAP_S: Final = 20.0  # If a check is later than this, the remembered samples have a hole, and are discarded.
+LASTING_S: Final = 60.0  # A demand that is unknown for this long is reported as lasting. A start or a restart takes less.
+# A limit counts as lasting after this long, and is still shown for this long after it was last seen, so that it does not flicker.
+LIMIT_GAP_S: Final = 30.0
+LAG_S: Final = 120.0  # The lag's trend is judged over this long, because a consumer that commits rarely makes it rise and fall.
+DATA: Final = "data"  # the kind under which a node's Kafka broker, which reports the lag, is registered
 
 
 class _UnknownDemand(NamedTuple):
@@ -60,7 +67,8 @@ class _Scaled:
     """What the autoscaler remembers about one revision of a service."""
 
     def __init__(self, spec: WorkloadSpec) -> None:
-        self.window = ScalingWindow()
+        self.window = ScalingWindow()  # the recently needed counts, which delay scaling down
+        # Follows the latencies and errors of a service that gets its requests through the proxies.
         self.watch = LoadWatch(goal_of(spec)) if spec.routes else None
         self.hold: Hold | None = None
         self._lags: deque[tuple[float, float]] = deque()  # the time and the consumers' lag of each sample within LAG_S
@@ -90,6 +98,7 @@ class _Scaled:
         half = len(lags) // 2
         earlier = lags[:half]
         later = lags[half:]
+        # The lag rises and falls between commits. It is growing if both its troughs and its peaks are higher in the later half.
         is_growing = len(earlier) >= 2 and min(later) > min(earlier) and max(later) > max(earlier)
         return "Its lag grows." if is_growing else ""
 
@@ -101,9 +110,9 @@ class Autoscaler:
         self._context = context
         self._scaled: dict[tuple[str, int], _Scaled] = {}  # by service and revision
         self._checked_s = 0.0
-        self._resources = Resources()  # read only while a service is at a limit
+        self._resources = Resources()  # which resources are scarce. They are read only while a service is at a limit.
         self._unknown: dict[str, _UnknownDemand] = {}  # by service
-        self._counts: dict[int, dict[str, Traffic]] = {}  # of the last reading, by node and service
+        self._counts: dict[int, dict[str, Traffic]] = {}  # the proxies' last counters, by node and service
         self._read_s = 0.0
         self._connections = ConnectionBudget(context)
         context.answer(HOLDS, str, self._answer_holds)
@@ -150,6 +159,7 @@ class Autoscaler:
         values = merge_samples(samples.values())
         now_s = context.env.clock.monotonic()
         is_on_time = now_s - self._checked_s < context.section.sample_s + GAP_S
+        # What is remembered of a service is carried over only if its revision is unchanged, and no samples were missed.
         earlier = self._scaled if is_on_time else {}
         self._checked_s = now_s
         self._scaled = {}
@@ -162,7 +172,7 @@ class Autoscaler:
             tasks = context.machine.open_tasks_of(workload.name)
             demand = demand_of(workload.name, rule, tasks, measured, self._used_redis(workload))
             since_s = unknown_since_s.get(workload.name, now_s)
-            known = None
+            known = None  # stays None if the demand is unknown or scaling is paused, which keeps the present count
             if pause := self._pause(workload):
                 self._unknown[workload.name] = _UnknownDemand(now_s, pause, may_rise=False)
             elif isinstance(demand, Demand):
@@ -174,9 +184,11 @@ class Autoscaler:
             narrowed = self._connections.narrowed(workload, rule, commands)
             if command := scaled.window.decide(workload, narrowed, known, now_s):
                 commands.append(command)
-        await asyncio.gather(*map(context.propose, commands))  # the next check decides again on one that is lost or rejected
+        # A command that is lost or rejected needs no retry, because the next check decides again.
+        await asyncio.gather(*map(context.propose, commands))
 
     def _used_redis(self, workload: Workload) -> list[str]:
+        """Return the Redis databases that a service uses, whose queues of jobs can be its signal."""
         machine = self._context.machine
         used = filter(None, map(machine.workloads.get, machine.spec_of(workload).uses))
         return [database.name for database in used if managed_of(machine.spec_of(database)).has_job_queues]
@@ -188,14 +200,19 @@ class Autoscaler:
             return Unknown("a rollout is in progress")
         if workload.name in machine.measuring:
             return Unknown("its capacity is being measured")
-        if is_in_maintenance(machine, machine.spec_of(workload)):  # its visitors return all at once
+        # A service must not shrink while it has no visitors for maintenance, because they all return at once.
+        if is_in_maintenance(machine, machine.spec_of(workload)):
             return Unknown("its application is in maintenance mode")
         return None
 
     def _follow(
         self, workload: Workload, rule: Autoscale, demand: Demand, measured: Measurements, values: Mapping[Key, float]
     ) -> Demand:
-        """Record the service's sample and what limits its scaling, and return the demand by which it is scaled."""
+        """Record the service's sample and what limits its scaling, and return the demand by which it is scaled.
+
+        The demand is adjusted for two signals. For the objective, it is the number of replicas that the requests need. For CPU,
+        it is raised while requests queue in the proxies. `values` has the sum of all nodes' samples.
+        """
         machine = self._context.machine
         scaled = self._scaled[workload.name, workload.revision]
         spec = machine.spec_of(workload)
@@ -214,11 +231,13 @@ class Autoscaler:
                     inputs["measured"] = headroom.replica_per_s or 0
                 shown = tuple((label, figure(value)) for label, value in inputs.items())
                 demand = demand._replace(total=scaled.watch.needed(workload.replicas, headroom), inputs=shown)
-            elif rule.signal is Signal.CPU and load.has_excess and load.served:  # full replicas cannot use the CPU that it needs
+            # Saturated replicas use less CPU than all arriving requests would need, so the demand is scaled up to the arrivals.
+            elif rule.signal is Signal.CPU and load.has_excess and load.served:
                 factor = min(load.arrived / load.served, FACTOR_MAX)
                 demand = demand._replace(total=factor * demand.total, inputs=(("arrived/served", figure(factor)),))
         limit = limit_of(spec, tasks, demand, values, scaled.watch, headroom)
         limit = self._connections.limit(workload, rule, demand) or limit
+        # If the service is waiting for a scarce resource, the advice names that resource instead of the limit.
         obstacle = None if limit is None else self._resources.obstacle(spec.name)
         if limit is not None and obstacle:
             limit = behind(limit, obstacle, spec.name)
@@ -226,9 +245,10 @@ class Autoscaler:
         return demand
 
     def _measured_headroom(self, workload: Workload) -> Headroom | None:
-        """Return the service's measurement, even that of an earlier revision.
+        """Return the capacity of a replica according to the service's last load test, or None if it has had none.
 
-        If the present revision is slower, its late requests make LoadWatch add replicas.
+        A test of an earlier revision counts too. If the present revision is slower, its late requests make LoadWatch add
+        replicas.
         """
         machine = self._context.machine
         if (measurement := machine.measurements.get(workload.name)) is None:
@@ -246,9 +266,9 @@ class Autoscaler:
         return [(workload, rule) for workload, rule in self._services() if rule.signal is Signal.OBJECTIVE]
 
     async def _read(self) -> None:
-        """Read the proxies' counts, and scale the services that have a surge.
+        """Read the proxies' counters, and scale up the services that have a surge.
 
-        A node that does not answer, like one of an earlier release, lowers both the arrivals and the responses.
+        A node that does not respond is left out. That lowers the arrivals and the responses alike, so it cannot fake a surge.
         """
         context = self._context
         names = [workload.name for workload, _ in self._by_objective()]
@@ -264,6 +284,8 @@ class Autoscaler:
             added = Traffic()
             for node, counts in self._counts.items():
                 before = earlier.get(node, {}).get(workload.name)
+                # The counters are cumulative, so a node needs two readings. Only a proxy that queues requests counts their
+                # arrivals.
                 if before is not None and workload.name in counts and before.has_queue:
                     added = added.plus(counts[workload.name].since(before))
             narrowed = self._connections.narrowed(workload, rule, commands)

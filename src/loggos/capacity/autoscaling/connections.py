@@ -1,6 +1,11 @@
-"""Keeps the autoscaler from adding replicas whose connections a database would refuse.
+"""Keeps the autoscaler from adding replicas of a service whose connections a database would refuse.
 
-The extra replicas of a rollout count too, or the next release would fail. A count that is too high already is not lowered.
+Each replica is assumed to open as many connections as the present ones do. A *rollout*, which deploys another version, starts
+extra replicas before it stops old ones. Their connections count too, or the next deployment would fail. A service that already
+has too many replicas is not scaled down.
+
+A `DatabaseView` has a database's present connections, in total (`activity`) and by the service that holds them (`connections`).
+The autoscaler's `rule` gives a service `demand / target` replicas, between a minimum and a maximum.
 """
 
 from __future__ import annotations
@@ -35,7 +40,10 @@ class Ceiling(NamedTuple):
 def ceilings(
     fleet: FleetTables, workload: Workload, views: Iterable[DatabaseView], planned: Mapping[str, int]
 ) -> Iterator[Ceiling]:
-    """Yield a ceiling for each database that a service has connections to. `planned` are counts that are about to be set."""
+    """Yield a ceiling for each database to which a service has connections, if that database has reported its limit.
+
+    `planned` has the numbers of replicas that the autoscaler is about to give to services, by name.
+    """
     for view in views:
         per_replica = next((user.per_replica for user in view.connections if user.service == workload.name), 0)
         activity = view.activity
@@ -57,6 +65,7 @@ def _needed_by_services(fleet: FleetTables, view: DatabaseView, planned: Mapping
     for user in view.connections:
         service = fleet.workloads.get(user.service)
         if service and not service.is_stopped:
+            # More replicas than are wanted may still be connected, such as those that are stopping.
             connected_replicas = ceil(user.count / max(user.per_replica, 1))
             replicas = max(planned.get(service.name, 0), service.replicas, connected_replicas)
             needed += user.per_replica * (replicas + extra_replicas(fleet.spec_of(service), replicas))
@@ -71,7 +80,7 @@ class ConnectionBudget:
         self._views: dict[str, DatabaseView] = {}
 
     async def refresh(self, workloads: Iterable[Workload]) -> None:
-        """Read the databases of these services. The last figures stay in force for one that is too busy to report."""
+        """Read the connections of these services' databases. A database that is too busy to report keeps its last values."""
         used = {name for workload in workloads for name in self._context.machine.spec_of(workload).uses}
         fresh = await database_views(self._context, sorted(used))
         self._views = {name: view for name, view in self._views.items() if name in used}
@@ -85,8 +94,9 @@ class ConnectionBudget:
         return replace(rule, replicas_max=max(ceiling.replicas, rule.replicas_min))
 
     def limit(self, workload: Workload, rule: Autoscale, demand: Demand) -> Unknown | None:
-        """Return why a service does not get the replicas that it needs, if that is for lack of connections."""
+        """Return a reason and advice if a lack of connections denies a service the replicas that it needs, or else None."""
         ceiling = self._lowest(workload, {})
+        # Rounding first keeps a floating-point error from adding a replica.
         needed = min(ceil(round(demand.total / rule.target, 6)), rule.replicas_max)
         if ceiling is None or needed <= ceiling.replicas:
             return None

@@ -1,4 +1,9 @@
-"""A routed service's requests within some time, from the nodes' samples or from the proxies' counts. This module is pure."""
+"""`Load`, the summary of a service's requests within some time, on which the autoscaler decides. This module does no I/O.
+
+Requests reach a service through the *proxies*, the load balancers on the nodes, which queue them while all replicas are busy. A
+load is built either from the nodes' periodic *samples* of metrics, or directly from the proxies' counters (`Traffic`). A `Goal`
+is the service's *objective*: the share of requests that must succeed, and optionally their latency.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +18,8 @@ from loggos.fleet.specs.goal import Goal
 from loggos.protocols.service_watch import BUCKETS_PER_DOUBLING, Traffic
 
 EARLY: Final = 0.7  # A request is late from this share of the objective's latency, so that replicas start before it is missed.
-BAD_MIN: Final = 3  # Fewer bad requests than this may be chance.
-EXCESS_MIN: Final = 0.2  # the share of the arrivals that must be left over, so that the replicas are plainly too few
+BAD_MIN: Final = 3  # Fewer late, failed or unanswered requests than this may be chance.
+EXCESS_MIN: Final = 0.2  # The replicas are clearly too few if this share of the arrivals stays unanswered.
 
 
 class Load(NamedTuple):
@@ -61,13 +66,14 @@ class Load(NamedTuple):
 
 
 def load_of(name: str, samples: Sequence[Sample], goal: Goal, sample_s: float) -> Load:
-    """Return a service's load in the nodes' latest samples."""
+    """Return the load of the service `name` from the latest sample of each node. A sample covers `sample_s` seconds."""
     values = merge_samples(samples)
 
     def mean(metric: str) -> float:
         return values.get(Key("service", name, metric), 0.0)
 
     def count(metric: str) -> float:
+        # Samples have rates per second.
         return sample_s * mean(metric)
 
     return Load(
@@ -76,6 +82,7 @@ def load_of(name: str, samples: Sequence[Sample], goal: Goal, sample_s: float) -
         count("errors"),
         count("abandoned"),
         late=_late((sample.latency.get(name, {}) for sample in samples), goal),
+        # Slow and abandoned requests miss the objective only if it names a latency.
         missed=count("errors") + (count("slow") + count("abandoned") if goal.latency_s else 0),
         in_flight=mean("in_flight"),
         p50_s=mean("latency_p50"),
@@ -94,6 +101,7 @@ def counted_load(added: Traffic, goal: Goal, seconds: float) -> Load:
         added.abandoned,
         late=_late([added.latency], goal),
         missed=added.errors + (added.slow + added.abandoned if goal.latency_s else 0),
+        # The total time that requests spent in flight, divided by the elapsed time, is their mean number.
         in_flight=added.busy_us / 1e6 / seconds,
         p50_s=added.quantile_s(0.5) or 0.0,
         arrived=added.arrived,
@@ -105,6 +113,7 @@ def counted_load(added: Traffic, goal: Goal, seconds: float) -> Load:
 def _late(latencies: Iterable[Histogram], goal: Goal) -> int:
     """Count the late requests in some histograms, whose buckets are logarithms of microseconds."""
     edge = BUCKETS_PER_DOUBLING * log2(EARLY * goal.planning_latency_s * 1e6)
+    # Only the buckets that are wholly above the threshold count, so the one that contains `edge` is skipped.
     return sum(count for latency in latencies for bucket, count in latency.items() if bucket > edge + 1)
 
 

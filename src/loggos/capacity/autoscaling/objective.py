@@ -1,17 +1,25 @@
-"""Follows a routed service's requests, and finds the count of replicas that holds its objective. This module is pure.
+"""Finds the number of replicas (the *count*) with which a service meets its *objective* for latency and errors.
 
-If the capacity of a replica was measured, the count follows the rate of requests, as it will be once another replica has started.
-With or without a measurement, the count rises in two cases:
+The autoscaler keeps a `LoadWatch` for each service, and feeds it a `Load` for each *sample* of the metrics. Requests reach the
+service through the *proxies*, load balancers that queue them while all replicas are busy. A request is *late* if it comes close
+to the objective's latency, and *bad* if it is late or fails. A load has an *excess* if requests queue, and clearly more arrive
+than are answered. This module does no I/O.
 
-- In a *surge* (surge.py), the proxies count both the arrivals and what a full replica serves. That gives the count in one step.
-- While the service is *strained*, requests wait, and too many of them fail or come close to the objective's latency. The demand
-  is then unknown, as with visitors who each wait for their response, so the count rises by a factor.
+A load test may have *measured* what a replica takes (a `Headroom`), and the limit `shared_per_s` of a backend that all replicas
+share. The count then follows the rate of requests that is expected once another replica could have started. With or without a
+measurement, the count rises in two cases:
+
+1. In a *surge*, the excess lasts for several *readings*, which are quick polls of the proxies. These show both the arrivals and
+what a fully busy replica serves, which gives the count in one step.
+
+2. While the service is *strained*, requests wait, and too many are bad. The demand is then unknown, as with visitors who each
+wait for their response, so the count rises by a factor.
 
 Either rise is a *trial*. If the added replicas bring neither more responses nor faster ones, the rise was *futile*: the cause is
-elsewhere, as in a database or a slow dependency. The count returns to what it was, and is tried again only later, or at another
-load.
+elsewhere, as in a database. The count returns to what it was, and is tried again only later, or at another load.
 
-A count of n random requests varies by about sqrt(n). Comparisons of rates allow for a multiple of that, which is called *chance*.
+A count of n random requests has a standard deviation of sqrt(n). Comparisons of rates allow for 2 or 3 times that, which is
+called *chance*.
 """
 
 from __future__ import annotations
@@ -28,41 +36,45 @@ from loggos.fleet.specs.goal import Goal
 from loggos.fleet.state.headroom import Headroom
 from loggos.fleet.state.table_rows import Task, TaskState
 
-RECENT_S: Final = 20.0  # of samples on which a decision rests
-RECENT_S_MIN: Final = 6.0  # at the present count, before its effect is judged
-STEADY_SAMPLES_MIN: Final = 2  # the same in whole samples
-SUFFERING_S: Final = 60  # over which missed requests are counted
-START_S: Final = 60.0  # for which growth is anticipated: until it is noticed, and a replica is ready
-RETRY_S: Final = 1_800.0  # after replicas did not help; it doubles each time
-RETRY_S_MAX: Final = 48 * RETRY_S
-SAMPLES_KEPT: Final = 360
-SURGE_KNOWN_S: Final = 3 * READING_S  # for which a rise by a factor waits, because a surge may be about to give the count
-SHARED_REACHED: Final = 0.8  # of the measured limit of what the replicas share
-PLAINLY_BAD: Final = 0.1  # a share of bad requests that needs no other sign of a queue
+RECENT_S: Final = 20.0  # A decision rests on the samples of this last span of time.
+RECENT_S_MIN: Final = 6.0  # A count must have served for this long before its effect is judged.
+STEADY_SAMPLES_MIN: Final = 2  # A count must also have served for this many whole samples.
+SUFFERING_S: Final = 60  # `is_suffering` counts the missed requests of this last span of time.
+START_S: Final = 60.0  # Growth is anticipated this far ahead, which covers noticing it and starting a replica.
+RETRY_S: Final = 1_800.0  # the wait before a futile rise is tried again. It doubles with each further one.
+RETRY_S_MAX: Final = 48 * RETRY_S  # a day
+SAMPLES_KEPT: Final = 360  # the history from which the usual latency is taken
+# After an excess begins, a rise by a factor waits for this long, because the readings may be about to give the exact count.
+SURGE_KNOWN_S: Final = 3 * READING_S
+SHARED_REACHED: Final = 0.8  # From this share of the shared backend's measured limit, no replicas are added for overload.
+PLAINLY_BAD: Final = 0.1  # This share of bad requests shows strain even if the latency has not risen.
 
 # When a service is strained.
-BUSY_IN_FLIGHT: Final = 0.8  # requests for each replica, below which errors are not put down to the load
-USUAL_QUANTILE: Final = 0.25  # of the samples' median latencies, which gives the latency without a queue
-SLOWED: Final = 1.3  # times that latency, from which requests are taken to wait
+BUSY_IN_FLIGHT: Final = 0.8  # With fewer requests in flight per replica, errors are not blamed on the load.
+USUAL_QUANTILE: Final = 0.25  # This quantile of the samples' median latencies is taken as the latency without a queue.
+SLOWED: Final = 1.3  # Requests are taken to wait if their median latency is this many times that usual latency.
 
 # How far the count rises under strain.
 RISE_FACTOR: Final = 1.5
 STEEP_RISE_FACTOR: Final = 2
-STEEP_BAD_SHARE: Final = 0.3  # of the requests, above which the steep factor is used
-REPLICAS_PER_REQUEST_MAX: Final = 3  # for each request in flight
-DRAINING: Final = 0.8  # of the recent requests in flight; fewer in the latest samples mean that a backlog is being worked off
-GROWN: Final = 1.3  # times the rate that was served at a futile rise, above which the load counts as another
+STEEP_BAD_SHARE: Final = 0.3  # The steep factor is used if a larger share of the requests is bad.
+REPLICAS_PER_REQUEST_MAX: Final = 3  # A rise stops at this many replicas for each request in flight.
+# If the requests in flight have fallen below this share of their recent mean, a backlog is being worked off, and no rise is
+# needed.
+DRAINING: Final = 0.8
+GROWN: Final = 1.3  # A futile rise is retried at once if the served rate has grown by this factor.
 
 # How a trial is judged.
-TRIAL_RISE_MIN: Final = 1.25  # times the earlier count; a smaller rise is not judged yet
-GAIN_MAX: Final = 0.2  # A rise has helped if the responses grow by this share, or by a third of the replicas' growth.
-FASTER: Final = 0.8  # of the earlier median latency, at or below which it has helped too
-HIDDEN_RISE_MAX: Final = 4  # times the earlier count, up to which work for visitors who have left may hide its effect
+TRIAL_RISE_MIN: Final = 1.25  # A trial is judged only once the count has grown by this factor.
+# A rise has helped if the responses grow by this share, or by a third of the replicas' growth if that is less.
+GAIN_MAX: Final = 0.2
+FASTER: Final = 0.8  # A rise has also helped if the median latency falls to this share of the earlier one.
+HIDDEN_RISE_MAX: Final = 4  # While most visitors give up, a trial stays open until the count has grown by this factor.
 
 # How far the count falls without strain.
-PROVEN_UTILISATION: Final = 0.85  # of the highest rate that a replica is known to serve
-REPLICAS_PER_REQUEST: Final = 2  # that stay at most for each request in flight
-HELPFUL_REPLICAS_PER_REQUEST: Final = 4  # the same once a rise has helped
+PROVEN_UTILISATION: Final = 0.85  # Replicas are planned at this share of the highest rate that one is known to serve.
+REPLICAS_PER_REQUEST: Final = 2  # At most this many replicas stay for each request in flight.
+HELPFUL_REPLICAS_PER_REQUEST: Final = 4  # replaces REPLICAS_PER_REQUEST once a rise has helped
 
 
 class _Trial(NamedTuple):
@@ -73,7 +85,10 @@ class _Trial(NamedTuple):
 
 
 class Futility(NamedTuple):
-    """A rise from `before` to `after` replicas that did not help at `load`."""
+    """A rise from `before` to `after` replicas that did not help at `load`.
+
+    `retry_s` is the time from which the rise may be tried again.
+    """
 
     before: int
     after: int
@@ -82,7 +97,7 @@ class Futility(NamedTuple):
 
 
 class LoadWatch:
-    """What one revision of a service has shown about its replicas, whichever signal scales them."""
+    """Learns from the requests of one version of a service how many replicas it needs, and whether more of them help."""
 
     def __init__(self, goal: Goal) -> None:
         self.futility: Futility | None = None
@@ -93,10 +108,10 @@ class LoadWatch:
         self._trial: _Trial | None = None
         self._replica_per_s = 0.0  # what a replica has served without strain, or before a rise
         self._surges = SurgeWatch()
-        self._surge: Surge | None = None  # for which replicas are starting
-        self._excess_s = 0.0  # for which the samples have shown more arrivals than responses
+        self._surge: Surge | None = None  # the surge for which replicas are starting
+        self._excess_s = 0.0  # how long the samples have shown an excess without a break
         self._has_helped = False
-        self._retry_s = RETRY_S
+        self._retry_s = RETRY_S  # the wait that will follow the next futile rise
         self._now_s = 0.0
 
     def observe(self, load: Load, tasks: Iterable[Task], now_s: float) -> None:
@@ -120,6 +135,7 @@ class LoadWatch:
             self._judge(self._trial, recent)
         if not self._is_strained(recent):
             self._replica_per_s = max(self._replica_per_s, recent.served_per_s / count)
+            # Once the latency has halved and nothing fails, whatever made the rise futile has passed.
             has_recovered = self.futility is not None and recent.p50_s < self.futility.load.p50_s / 2 and not recent.errors
             if has_recovered:
                 self.futility = None
@@ -136,10 +152,10 @@ class LoadWatch:
                 self._trial = _Trial(before, self._latest())
 
     def needed_for_surge(self, load: Load, replicas: int, measured: Headroom | None) -> tuple[int, Surge] | None:
-        """Record a reading at whose end `replicas` served. If it shows a surge, return the count for it, and the surge.
+        """Record a reading at whose end `replicas` served. Return the needed count and the surge, or None to leave the count.
 
-        Replicas that serve less than they did before are waiting for something else, so the earlier rate counts. For the same
-        reason, added replicas that do not help cause no further rise.
+        The count is computed from the highest rate that a replica is known to have served. Replicas that serve less than before
+        are waiting for something else, and their lower rate would call for ever more replicas.
         """
         surge = self._surges.observe(load, replicas)
         if surge is None or self.futility is not None:
@@ -175,18 +191,21 @@ class LoadWatch:
         return minute.missed >= max(BAD_MIN, (1 - self._goal.availability) * minute.requests)
 
     def needed(self, replicas: int, measured: Headroom | None) -> int:
-        """Return the count that holds the objective, if `replicas` are wanted at present."""
+        """Return the count that meets the objective. `replicas` is the present count, including those that are starting."""
+        # The count that the measurement gives for the expected rate. It is the lower bound in every case below.
         by_rate = None if measured is None else measured.replicas_for(min(self._coming_per_s(), measured.shared_per_s or inf))
         recent = self._recent()
         is_strained = self._is_strained(recent)
         are_starting = len(self._replicas) < replicas
         awaits_effect = (is_strained or self._trial is not None) and not self._is_settled()
         if are_starting or awaits_effect:
-            return max(by_rate or 0, replicas)  # until the last change shows its effect
+            # The count is kept until the last change shows its effect.
+            return max(by_rate or 0, replicas)
         if is_strained:
             is_shared = measured is not None and recent.served_per_s >= SHARED_REACHED * (measured.shared_per_s or inf)
             return max(by_rate or 0, replicas if is_shared else self._under_strain(replicas, recent))
-        if recent.errors > recent.requests / 2:  # failing is fast, and says nothing about what serving will need
+        # Most requests fail. Failing is fast, so this load does not show how few replicas would do.
+        if recent.errors > recent.requests / 2:
             return max(by_rate or 0, replicas)
         enough = min(replicas, self._without_strain(recent))
         if by_rate is None:
@@ -204,6 +223,7 @@ class LoadWatch:
         if (futile := self.futility) is not None:
             chance_per_s = 3 * sqrt(recent.requests) / recent.seconds
             has_grown = recent.served_per_s > GROWN * futile.load.served_per_s + chance_per_s
+            # The outcome may differ once the wait is over, or the requests in flight have doubled.
             may_differ = self._now_s >= futile.retry_s or recent.in_flight > 2 * futile.load.in_flight
             may_retry = may_differ and replicas <= futile.before
             if not has_grown and not may_retry:
@@ -225,7 +245,8 @@ class LoadWatch:
         gain_min = min(GAIN_MAX, (replicas / trial.replicas - 1) / 3) + chance
         serves_more = after.served_per_s > (1 + gain_min) * before.served_per_s
         fails_no_more = after.errors / after.seconds <= before.errors / before.seconds
-        is_faster = after.p50_s <= FASTER * before.p50_s and fails_no_more and not after.has_excess  # shedding is fast too
+        # Faster responses count only without more errors or an excess, because rejecting a request is fast too.
+        is_faster = after.p50_s <= FASTER * before.p50_s and fails_no_more and not after.has_excess
         is_relieved = before.bad_share >= PLAINLY_BAD and after.bad_share <= before.bad_share / 2
         have_most_left = after.abandoned > after.requests / 2
         if serves_more or is_faster or is_relieved:
@@ -240,9 +261,11 @@ class LoadWatch:
         self._trial = None
 
     def _is_strained(self, load: Load) -> bool:
+        """Return whether a load has more bad requests than the objective allows, and a queue is their likely cause."""
         tolerated = max(BAD_MIN, (1 - self._goal.availability) * load.requests)
         if load.late + load.errors < tolerated:
             return False
+        # Errors of replicas that are neither slow nor busy have another cause than the load.
         if load.late < BAD_MIN and load.in_flight < BUSY_IN_FLIGHT * len(self._replicas):
             return False
         usual_s = quantile((sample.p50_s for sample in self._loads if sample.p50_s), USUAL_QUANTILE)
@@ -268,15 +291,20 @@ class LoadWatch:
         return self._recent(share=0.5)
 
     def _coming_per_s(self) -> float:
-        """Return the rate that is expected in START_S. It is at most half as much again as the present one."""
+        """Return the rate that is expected in START_S if its recent rise continues, but at most 1.5 times the present rate."""
         latest = total(self._last(RECENT_S / 2))
         now_per_s = _wanted_per_s(latest)
         mean_per_s = _wanted_per_s(total(self._last(START_S)))
         chance_per_s = 2 * sqrt(latest.requests) / latest.seconds
         rise_per_s = max(now_per_s - mean_per_s - chance_per_s, 0)
-        return now_per_s + min(2 * rise_per_s, now_per_s / 2)  # the mean of the last START_S lags by half of that time
+        # The mean of the last START_S lags by half of that time, so the rise over a whole START_S is twice the difference.
+        return now_per_s + min(2 * rise_per_s, now_per_s / 2)
 
 
 def _wanted_per_s(load: Load) -> float:
-    """Return the rate of requests without the replicas' errors, which invite more requests. Those that a proxy refused count."""
+    """Return the rate of requests to plan for.
+
+    Requests that the replicas failed are left out, because errors invite retries. Those that a proxy refused are among `errors`
+    too, but are real demand, and are added back.
+    """
     return (load.requests - load.errors + load.refused) / load.seconds

@@ -1,7 +1,10 @@
-"""Recognises a *surge*: a service gets more requests than its replicas can answer. This module is pure.
+"""Recognises a *surge*: a service gets more requests than its replicas can answer. This module does no I/O.
 
-A *reading* has the proxies' counts of the last READING_S, whatever the history's sampling interval is. It has an *excess* if
-requests waited in the proxies' queues, and clearly more arrived than were answered.
+The autoscaler uses a surge to compute the needed replicas in one step: the arrivals divided by what a *full* replica serves, one
+that is never idle. Requests pass through the *proxies*, load balancers that queue them while all replicas are busy.
+
+A *reading* is a `Load` with the proxies' counts of the last READING_S. It has an *excess* if requests waited in the queues, and
+clearly more arrived than were answered.
 
 A surge begins somewhere within the first reading that has an excess, so that reading understates the arrivals and what a full
 replica serves. The following readings show both. A mere burst has an excess in one reading at most: the next works it off.
@@ -15,10 +18,14 @@ from typing import Final, NamedTuple
 from loggos.capacity.autoscaling.loads import BAD_MIN, Load, total
 
 READING_S: Final = 5.0
-READINGS_MAX: Final = 12  # that are added up until enough slow requests have ended
-MEAN_WAIT_S_MIN: Final = 0.5  # two bursts in a row may both have an excess, but their requests wait less
-UTILISATION: Final = 0.7  # at which replicas are to run; the rest absorbs bursts, the backlog, and the chance in one reading
-FACTOR_MAX: Final = 15  # of one rise, which is enough for ten times the load
+READINGS_MAX: Final = 12  # If too few requests end within one reading, up to this many readings are added up.
+# In a surge, requests wait at least this long on average. Two bursts in a row may both have an excess, but their requests wait
+# less.
+MEAN_WAIT_S_MIN: Final = 0.5
+# The autoscaler sizes replicas to run at this share of their capacity. The rest absorbs bursts, the backlog, and the random error
+# of one reading.
+UTILISATION: Final = 0.7
+FACTOR_MAX: Final = 15  # One rise multiplies the replicas by at most this, which at UTILISATION is enough for ten times the load.
 
 
 class Surge(NamedTuple):
@@ -48,6 +55,7 @@ class SurgeWatch:
 
     def observe(self, load: Load, replicas: int) -> Surge | None:
         """Record a reading at whose end `replicas` served, and return the surge that it shows, if any."""
+        # The replicas were full throughout if the excess began before this reading, and their number has not changed.
         is_full = self._had_excess and load.has_excess and replicas == self._replicas > 0
         self._had_excess = load.has_excess
         self._replicas = replicas
@@ -55,7 +63,11 @@ class SurgeWatch:
             self._full.clear()
             return None
         self._full.append(load)
+        # BAD_MIN is the smallest number of requests that is not put down to chance.
         whole = load if load.served >= BAD_MIN else total(self._full)
+        # The mean length of the queue times the duration is the total time that requests have waited.
         have_waited = whole.waiting * whole.seconds >= MEAN_WAIT_S_MIN * whole.arrived
-        is_working = whole.served >= max(BAD_MIN, whole.errors - whole.refused)  # replicas that hang or fail show no capacity
+        # Replicas that hang, or fail more requests than they serve, do not show their capacity. A proxy's refusals are not their
+        # errors.
+        is_working = whole.served >= max(BAD_MIN, whole.errors - whole.refused)
         return Surge(whole, replicas) if have_waited and is_working else None

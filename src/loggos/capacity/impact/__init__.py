@@ -1,15 +1,17 @@
-"""The what-if engine: what a loss of nodes, a further node, another load or a release would do to a cluster. It is pure.
+"""The what-if engine, which predicts what a scenario would do to a cluster. It does no I/O, and changes nothing.
 
-inputs.py     the cluster's state, and the scenario
-results.py    the impact
-engine.py     `what_if`, which joins the parts below, and the machines that a load needs
-cluster.py    the quorum, partitions and blocks
-services.py   services, databases and volumes
-limits.py     measured use and headroom against capacity
-connections.py  the replicas' connections against what their databases allow
-evidence.py   whether a service is known to hold the load
-release.py    the result of a dry run
-wording.py    an impact in sentences
+A *scenario* loses or adds nodes, multiplies the load, or deploys an application (a *release*). The prediction is called its
+*impact*. Where the outcome is uncertain, the engine assumes the worse case.
 
-The engine errs on the side of failure. tests/capacity/impact/test_seeds.py compares it with simulated clusters.
+    inputs.py        the cluster's state, and the scenario
+    results.py       the impact
+    engine.py        `what_if`, which joins the parts below, and the number of machines that a load needs
+    cluster.py       the effects on the quorum, the partitions of topics and the blocks of files
+    services.py      the effects on services, databases and volumes
+    visitors.py      the effects on visitors whom DNS sends to a lost node
+    limits.py        the expected use of CPU, memory and replicas, compared with their capacity
+    connections.py   the replicas' connections, compared with what their databases allow
+    evidence.py      whether a service is known to take the load
+    release.py       whether a release fits, for a dry run
+    wording.py       an impact in sentences
 """

@@ -1,5 +1,9 @@
 """What a scenario does to the quorum, and to the partitions of topics and the blocks of files.
 
+This is a part of the what-if engine, which predicts the outcome of a *scenario*, such as the loss of the nodes in `without`.
+*Voters* are the nodes that vote in consensus, and *learners* only follow the log. A thing's *fate* is "serves", "pauses" (it
+resumes by itself), "read-only", "stops" or "unknown".
+
 `Holdings` says where the data is. Each of its `Copies` stands for the partitions or blocks that have their replicas on the same
 nodes: `holders` have all that was acknowledged, `live` ones run, and a write needs `needed` of them. `stores` are the nodes that
 take new blocks. An `Effect` is the fate of one thing in the scenario, with the reason in words.
@@ -18,11 +22,14 @@ from loggos.base.plurals import counted
 from loggos.capacity.impact.inputs import Copies, Holdings, Member
 from loggos.capacity.impact.results import Effect, Fate, Loss
 
-STORES_NEEDED: Final = 2  # for a write to a file, in a cluster that has as many
+STORES_NEEDED: Final = 2  # A write to a file needs this many nodes, unless the cluster has fewer.
 
 
 def promoted(members: Sequence[Member]) -> tuple[Member, ...]:
-    """Return the members once the leader has promoted the learners that it would. It keeps the number of voters odd."""
+    """Return the members as they will be once the leader has made voters of the learners that want a vote.
+
+    The leader promotes only while it has a quorum, and only up to an odd number of voters that is at most VOTERS_MAX.
+    """
     voters = sum(member.is_voter for member in members)
     ready = [member.node for member in members if member.wants_vote and member.is_up and not member.is_voter]
     has_quorum = quorum_effect(members, ()).fate == "serves"
@@ -33,7 +40,7 @@ def promoted(members: Sequence[Member]) -> tuple[Member, ...]:
 
 
 def quorum_effect(members: Sequence[Member], without: Collection[int]) -> Effect:
-    """Return whether a majority of the voters runs without some nodes."""
+    """Return the fate of the quorum without some nodes: it stops without a majority, and may pause if a running voter is lost."""
     voters = [member for member in members if member.is_voter]
     if not members:
         return Effect("quorum", "quorum", "unknown", "the nodes did not report which of them are voters")
@@ -60,11 +67,13 @@ def grown(holdings: Holdings, added: Sequence[int], without: Collection[int]) ->
         if not copies.live:
             return copies
         gained = failing_first[: copies.missing]  # These nodes get the replicas that are lacking today.
+        # The worst case is that each other failing node takes over a replica from a node that survives.
         taking = [node for node in failing_first[copies.missing :] if node in without]
         giving = [node for node in copies.live if node not in without]
         moves = dict(zip(giving, taking, strict=False))
         holders = (*(moves.get(node, node) for node in copies.holders), *gained)
         live = (*(moves.get(node, node) for node in copies.live), *gained)
+        # `minimum` is the configured min.insync.replicas, which applies only as far as there are that many replicas.
         reachable_minimum = min(copies.minimum, len(holders))
         return replace(copies, holders=holders, live=live, needed=max(copies.needed, reachable_minimum))
 
@@ -107,6 +116,7 @@ def data_effects(holdings: Holdings, without: Collection[int], *, has_quorum: bo
 
 
 def _fate(copies: Copies, without: Collection[int]) -> tuple[Fate, str]:
+    """Return the fate of a group of partitions or blocks in a cluster that keeps its quorum, and the reason."""
     left = len(set(copies.live).difference(without))
     if not left:
         return "stops", "no in-sync replica would run" if copies.kind == "partitions" else "no replica would run"
@@ -126,6 +136,7 @@ def lost_data(holdings: Holdings, absent: Collection[int]) -> Iterator[Loss]:
 
 
 def _described(group: Iterable[Copies]) -> str:
+    """Return a name for partitions or blocks of one kind, such as "3 partitions (such as orders-0)"."""
     first, *others = group
     count = first.count + sum(copies.count for copies in others)
     if first.kind == "blocks":

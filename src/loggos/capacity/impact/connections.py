@@ -1,5 +1,9 @@
 """Compares the connections that the replicas of a scenario would open with what their databases allow.
 
+This is a part of the what-if engine, which predicts the outcome of a *scenario*, such as more load or a deployment. A `Limit`
+compares one use with its capacity. A database's *users* are the services that connect to it. A *rollout* replaces a service's
+replicas, and starts extra ones before it stops the old.
+
 Each replica is taken to open as many as it does today, as a pool or a fixed number of workers does, whatever the load.
 """
 
@@ -19,19 +23,21 @@ ADVICE: Final = "Shrink the pools, run fewer replicas, or raise the database's `
 
 
 def connection_limits(state: ClusterState, services: Mapping[str, Replicas], name: str) -> Iterator[Limit]:
-    """Yield the limit of a database's connections, if they were measured."""
+    """Yield one limit with the connections that the database `name` would have, or nothing if they were not measured."""
     if (use := state.connections.get(name)) is not None:
         users = _users(state, services, name)
+        # `others` are the connections of clients that are not among the services.
         used = use.others + sum(per_replica * len(services[user].running) for user, per_replica in users.items())
         capacity = managed_of(services[name].spec).connections_max(services[name].spec)
         yield Limit(f"connections of {name}", used, capacity, UNIT, grows=False, workload=name)
 
 
 def rollout_limits(state: ClusterState, services: Mapping[str, Replicas], *, is_loss: bool) -> Iterator[Limit]:
-    """Yield the limits that only the extra replicas of a rollout would exceed.
+    """Yield a limit for each database whose connections suffice normally, but not with the extra replicas of a rollout.
 
-    The limit during the scenario's own rollout names no workload, and such a limit fails the scenario. The limit during a later
-    rollout of all the database's users is only shown. A scenario that `is_loss` of nodes has neither.
+    If the scenario's own rollout (of the services in `state.rolled`) exceeds the connections, the limit has no `workload`, which
+    makes the engine fail the scenario. If only a later rollout of all users would, the limit names the database, and is merely
+    shown. Rollouts are not considered if the scenario `is_loss` of nodes.
     """
     if is_loss:
         return

@@ -1,4 +1,8 @@
-"""The endpoint of the admin API that says which nodes have the cluster's data."""
+"""Declares the admin API endpoint that reports which nodes hold the replicas of the topics' partitions and the files' blocks.
+
+`loggos plan what-if` calls it to predict which data would be unavailable after the loss of a node. `level` is the feature level
+(the version of the cluster's protocol) of the first release that serves the endpoint.
+"""
 
 from typing import Final
 

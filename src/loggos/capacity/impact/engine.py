@@ -5,7 +5,12 @@
 3. It then collects the *fate* of the quorum, the services, the visitors and the data, and the *limits*, which compare a use with
    its capacity. The verdict follows from those.
 
-A *load* is a multiple of today's busy load. A service's *headroom* is what is known of the rate that its replicas can take.
+A *load* is a multiple of today's load at busy times. A service's *headroom* is what is known of the rate that its replicas take.
+
+A *scenario* adds nodes, deploys workloads (a *release*), changes the load, and loses or removes nodes. The *fleet's tables* are
+the scheduler's state: nodes, workloads, and *tasks*, each of which is one replica or batch job. A *fate* is an outcome such as
+"serves" or "stops", and an `Effect` is one thing's fate with its reason. *Members* are the nodes as consensus sees them, and
+*holdings* say which nodes have the data. A *routed* service gets visitors' requests through the cluster's proxy.
 """
 
 from __future__ import annotations
@@ -34,7 +39,7 @@ from loggos.fleet.specs.bounds import OPEN_TASKS_MAX
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.table_rows import FleetNode, NodeOffer, Task
 
-NAMES_MAX: Final = 5  # of services in one clause
+NAMES_MAX: Final = 5  # the most services that one message names
 
 
 def what_if(state: ClusterState, scenario: Scenario) -> Impact:
@@ -43,7 +48,10 @@ def what_if(state: ClusterState, scenario: Scenario) -> Impact:
 
 
 def each_loss(state: ClusterState, scenario: Scenario) -> list[Impact]:
-    """Return the impact of losing each running node in turn, in addition to the scenario. Of equal added nodes, only one."""
+    """Return the impact of losing each running node in turn, in addition to the scenario.
+
+    Of several added nodes that are alike, only the first is tried.
+    """
     first_added = _next_id(state)
     state = _prepared(state, scenario)
     running = {member.node for member in state.members if member.is_up}
@@ -51,6 +59,7 @@ def each_loss(state: ClusterState, scenario: Scenario) -> list[Impact]:
     further = sorted(running - _down(state) - _duplicates(state, scenario, first_added) - set(scenario.without))
     losses = []
     for node in further:
+        # If the scenario removes nodes, their data move first, and in the worst case to the node that then fails.
         before = _without_members(state, scenario.without, node) if scenario.is_removal else state
         losses.append(_impact(before, replace(scenario, without=(*scenario.without, node), is_removal=False)))
     return losses
@@ -81,6 +90,7 @@ def answer(state: ClusterState, scenario: Scenario, *, with_losses: bool = True)
 
 def _prepared(state: ClusterState, scenario: Scenario) -> ClusterState:
     """Return the state once the scenario's nodes have joined, and its workloads have been applied."""
+    # `carried` records how many replicas carry today's load, before the scenario changes anything.
     state = replace(state, carried=state.carried or _counts(state, load=1))
     if scenario.added:
         state = _with_nodes(state, scenario.added)
@@ -104,6 +114,7 @@ def released(state: ClusterState, after: Tables, changed: Collection[str]) -> Cl
     return replace(
         state,
         tables=after,
+        # `rolled` are the running services whose replicas are replaced. `changed` also has those that gain replicas.
         rolled=frozenset(changed).intersection(before),
         changed=frozenset(changed).union(now - before),
         headrooms=headrooms,
@@ -170,6 +181,7 @@ def _specs(tables: Tables) -> dict[str, WorkloadSpec]:
 
 
 def _down(state: ClusterState) -> set[int]:
+    """Return the nodes that are down already: according to the members if those are known, and else to the scheduler."""
     if state.members:
         return {row.node for row in state.members if not row.is_up}
     return {row.node for row in state.tables.nodes if not row.is_live}
@@ -189,6 +201,7 @@ def _impact(state: ClusterState, scenario: Scenario, counts: Mapping[str, int] |
     quorum = quorum_effect(state.members, without)
     has_quorum = quorum.fate != "stops"
     specs = _specs(state.tables)
+    # Without a quorum, the autoscaler cannot change any count.
     counts = counts or (_counts(state, scenario.load) if has_quorum else {})
     placed = place_without(state.tables, absent, counts, has_quorum=has_quorum)
     services = _replicas(placed, specs, _blocked(state.tables, absent, counts, placed) if has_quorum else Counter())
@@ -213,6 +226,7 @@ def _impact(state: ClusterState, scenario: Scenario, counts: Mapping[str, int] |
         lost += lost_data(holdings, absent)
     outcome = placed.outcome
     impact = Impact(
+        # An impact is labelled with the last node that is lost, or with 0.
         without[-1] if without else 0,
         outcome.fits,
         outcome.unplaced,
@@ -239,12 +253,16 @@ def _judged(impact: Impact, state: ClusterState, load: float) -> Impact:
         return replace(impact, fits=False, verdict="fails")
     is_state_known = state.holdings is not None and state.is_current and state.is_complete
     are_fates_known = all(effect.fate != "unknown" for effect in impact.effects)
+    # `missing` names the nodes whose metrics could not be read. That matters only if the load rises.
     is_use_known = load <= 1 or not state.missing
     return replace(impact, verdict="survives" if is_state_known and are_fates_known and is_use_known else "unknown")
 
 
 def _blocked(tables: Tables, absent: Collection[int], counts: Mapping[str, int], placed: Placed) -> Counter[str]:
-    """Count the replicas that find room only once the running batch tasks have ended."""
+    """Count, by service, the replicas that fit on a node only once the running batch tasks have ended.
+
+    `placed` is the placement without batch tasks. It is repeated with them, and the two are compared.
+    """
     names = {revision.workload for revision in tables.revisions if revision.spec.kind is Kind.TASK}
     if not (batch := [task for task in tables.tasks if task.workload in names and task.holds_room and task.is_active]):
         return Counter()
@@ -272,6 +290,7 @@ def _replicas(placed: Placed, specs: Mapping[str, WorkloadSpec], blocked: Counte
 
 
 def _has_known_limit(state: ClusterState, name: str) -> bool:
+    """Return whether the rate that a replica of the service can take is known, and is more than a lower bound."""
     headroom = state.headrooms.get(name)
     return headroom is not None and bool(headroom.replica_per_s) and not headroom.is_lower_bound
 
@@ -303,6 +322,7 @@ def _needs(state: ClusterState, load: float) -> list[Need]:
             load_per_s = load * headroom.load_per_s
             needed = headroom.replicas_for(load_per_s) if load_per_s else None
             shared = ""
+            # Beyond the limit of a backend that all replicas share, no number of replicas is enough.
             if headroom.shared_per_s and load_per_s > headroom.shared_per_s:
                 shared = headroom.shared or "what its replicas share"
             needs.append(Need(headroom, load_per_s, counts[name], needed, shared, _obstacle(specs[name], needed or 0)))
@@ -321,7 +341,10 @@ def _obstacle(spec: WorkloadSpec, needed: int) -> str:
 
 
 def _more_nodes(state: ClusterState, scenario: Scenario, needs: list[Need]) -> int | None:
-    """Return how many further nodes would give the needed replicas their reservations and their CPU, or None if none would."""
+    """Return the fewest further nodes, each like the largest, on which the needed replicas fit with their real use.
+
+    The result is None if no number of such nodes would be enough.
+    """
     counts = _counts(_prepared(state, scenario), scenario.load)
     counts |= {need.headroom.service: max(need.needed or 0, need.replicas) for need in needs}
 

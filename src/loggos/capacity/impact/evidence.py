@@ -1,11 +1,16 @@
 """Decides whether a service holds the load of a scenario, which is a multiple of today's busy load.
 
+This is a part of the what-if engine, which predicts a *fate* for each service, such as "serves" or "overloaded". The *busy load*
+is the load at a service's busy times. A *routed* service gets its requests through the *proxy*, the cluster's load balancer. A
+service's *users* are the services that depend on it. A load was *tried* if it was served in a load test or in real operation.
+Each function named `_…_lack` returns the missing evidence in words, or "" if none is missing.
+
 A service is *stressed* if each replica would get more work than it has at the busy load today. A stressed service keeps serving
 only on evidence, and otherwise its fate is "unknown". For a routed service, the evidence is its *headroom*: the rate of requests
 that a replica is known to take. For the proxy it is its CPU, and for any other service the load that its users have tried.
 
 Replicas share backends, also some that Loggos does not know. So a total load that was never tried is unknown, however many
-replicas there are. A live measurement tries no higher total, because it only moves the present load to one replica.
+replicas there are. A load test with real visitors tries no higher total, as it only moves their requests to one replica.
 """
 
 from __future__ import annotations
@@ -24,19 +29,24 @@ from loggos.fleet.resources.wording import headline
 from loggos.fleet.specs.workloads import Signal
 from loggos.fleet.state.headroom import Headroom, figure, rate
 
-ONE_PROCESS_CORES: Final = 1.1  # with its helper threads
-IDLE_CORES: Final = 0.001  # of a replica that has no work
+ONE_PROCESS_CORES: Final = 1.1  # the most cores that a single-threaded process uses, including its helper threads
+IDLE_CORES: Final = 0.001  # A replica that uses fewer cores than this counts as having no work.
 
 
 def load_fate(
     state: ClusterState, services: Mapping[str, Replicas], name: str, limits: Sequence[Limit], load: float
 ) -> tuple[Fate, str]:
-    """Return the fate of a service that has serving replicas, by its own `limits`, its present state and the evidence."""
+    """Return the fate of a service that has serving replicas, and the reason, which is "" if it keeps serving.
+
+    The first finding decides: too little memory, saturation, one of its own `limits` exceeded, a missed objective for latency and
+    errors, a scarce resource, and finally missing evidence for the load.
+    """
     replicas = services[name]
     spec = replicas.spec
     headroom = state.headrooms.get(name)
     if (peak_mib := state.peaks_mib.get(name, 0)) > spec.resources.memory_mib:
         return "stops", f"a replica has used {peak_mib:,} MiB, and would be killed at {spec.resources.memory_mib:,} MiB"
+    # A service that is saturated today stays so, unless its replicas grow by a larger factor than its load.
     if headroom is not None and headroom.is_saturated and load * headroom.replicas >= replicas.serving:
         return "overloaded", f"it is saturated already, at {rate(headroom.load_per_s)}"
     if exceeded := [limit for limit in limits if limit.share > 1]:
@@ -62,7 +72,11 @@ def load_fate(
 
 
 def _lacks(services: Mapping[str, Replicas], name: str, resource: Resource) -> bool:
-    """Return whether a scarce resource holds up a service. A queue of jobs holds up its worker, if that is known and serves."""
+    """Return whether a scarce resource holds up the service `name`.
+
+    A node's resource holds up the services on that node. A full queue of jobs is blamed on the service that consumes it, if that
+    is known and has serving replicas. Any other resource holds up its `owner`, the workload that it belongs to.
+    """
     if resource.is_of_node:
         return any(str(task.node) == resource.owner for task in services[name].running)
     has_consumer = resource.consumer in services and services[resource.consumer].serving > 0
@@ -70,7 +84,10 @@ def _lacks(services: Mapping[str, Replicas], name: str, resource: Resource) -> b
 
 
 def fate_until_moved(state: ClusterState, replicas: Replicas, load: float) -> tuple[Fate, str]:
-    """Return the fate of a service between the loss of some replicas and the start of their successors."""
+    """Return the fate of a service between the loss of some replicas and the start of their successors, and the reason.
+
+    The service "pauses" if its remaining replicas are known to be too few for the load. Otherwise it "serves".
+    """
     headroom = state.headrooms.get(replicas.spec.name)
     left = sum(task.is_ready for task in replicas.kept)
     if headroom is None or headroom.is_lower_bound or not (left and replicas.gone):
@@ -83,7 +100,7 @@ def fate_until_moved(state: ClusterState, replicas: Replicas, load: float) -> tu
 
 
 def _stress(state: ClusterState, replicas: Replicas, load: float) -> float:
-    """Return how many times its busy load a replica would get."""
+    """Return the factor by which a replica's work would exceed its work at today's busy load. Above 1, it is stressed."""
     spec = replicas.spec
     serves_requests = bool(spec.routes) or managed_of(spec).serves_routes
     works_for_own_node = spec.is_on_every_node and not serves_requests
@@ -91,7 +108,8 @@ def _stress(state: ClusterState, replicas: Replicas, load: float) -> float:
         return load
     carried = state.carried.get(spec.name, 0)  # the replicas that carry today's load
     sharing = replicas.serving
-    if spec.autoscale is not None and spec.autoscale.signal is Signal.LAG:  # further consumers may get no partition
+    # The service is scaled by a Kafka consumer group's lag. Added consumers may get no partition, so they do not count.
+    if spec.autoscale is not None and spec.autoscale.signal is Signal.LAG:
         sharing = min(sharing, carried or 1)
     return load * carried / sharing
 
@@ -126,9 +144,11 @@ def _unrouted_lack(state: ClusterState, services: Mapping[str, Replicas], name: 
     cores = state.use[name].cpu_milli / 1000 / replicas.workers if name in state.use else 0
     if stress <= 1 or (load <= 1 and cores < IDLE_CORES):
         return ""
+    # `load * cores` is what a replica would use in the scenario, and dividing by `stress` gives what one uses today.
     outgrows_one_process = load * cores / stress <= ONE_PROCESS_CORES < load * cores
     if outgrows_one_process and not managed_of(spec).uses_many_cores:
         return f"a replica would need {load * cores:.1f} cores, which one process may not be able to use"
+    # This is the proxy, for which the check of its CPU above is evidence enough.
     if managed_of(spec).serves_routes:
         return ""
     if _routed_users(state, services, name):
@@ -139,6 +159,7 @@ def _unrouted_lack(state: ClusterState, services: Mapping[str, Replicas], name: 
     can_share = not (replicas.has_one_worker or spec.is_exclusive or spec.is_on_every_node or spec.volumes)
     advice = "try it with that load"
     if can_share:
+        # With this many replicas, each would have no more work than today. Rounding first removes floating-point errors.
         unstressed = ceil(round(stress * replicas.serving, 6))
         advice += f", or run it with {counted(unstressed, 'replica')}"
     return f"{more}, and without a route Loggos cannot see whether it keeps up: {advice}"
@@ -161,6 +182,7 @@ def _backend_lack(state: ClusterState, services: Mapping[str, Replicas], name: s
     if sum(_untried_share(user, stress) for user in users) <= 1:
         return ""
     least_tried = max(users, key=lambda user: _untried_share(user, stress))
+    # Each user gets an equal share of the margin, so one user must be tried with its own rise times the number of users.
     needed_per_s = least_tried.load_per_s * (1 + len(users) * (stress - 1))
     more = f"a replica would get {figure(stress)} times its busy load"
     return f"{more}, which has not been tried: {_how_to_try(least_tried, needed_per_s)}"
@@ -175,7 +197,10 @@ def _routed_users(state: ClusterState, services: Mapping[str, Replicas], name: s
 
 
 def _untried_share(user: Headroom, factor: float) -> float:
-    """Return the rise of a routed service's load by `factor`, as a share of the largest rise that was tried."""
+    """Return the rise of a routed service's load by `factor`, as a share of the largest rise that was tried.
+
+    A result of at most 1 means that the rise was tried. It is infinite if no rise was tried with the present code and settings.
+    """
     added_per_s = (factor - 1) * user.load_per_s
     if added_per_s <= 0:
         return 0.0

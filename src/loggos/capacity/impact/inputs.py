@@ -2,6 +2,10 @@
 
 A `Scenario` describes the event, and a `ClusterState` the cluster before it. The other classes are parts of these two.
 capacity/planning/state.py reads the state from a running cluster.
+
+A *workload* is a service or a batch job, and a *task* is one of its running replicas. A service's *busy load* is its load at busy
+times, and its *objective* is its target for latency and errors. The *proxy* is the load balancer on the nodes, and a *route*
+sends it the requests for a host name. `cpu_milli` is in thousandths of a core.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ ADDED_MAX: Final = 100  # the nodes that one scenario can add
 
 
 class Member(msgspec.Struct, frozen=True):
-    """A node of the cluster. One that `wants_vote` and is no voter is a learner."""
+    """A node of the cluster. A voter counts for the quorum. A node that only `wants_vote` may be promoted to one."""
 
     node: int
     is_voter: bool
@@ -42,7 +46,8 @@ class Copies(msgspec.Struct, frozen=True):
     example: str = ""
     missing: int = 0
     minimum: int = 1
-    holds_logs: bool = False  # a drain then reduces the replicas without --reduce-replication
+    # The partitions hold applications' logs. Removing a node may lower their replication factor without the operator's consent.
+    holds_logs: bool = False
 
 
 class Holdings(msgspec.Struct, frozen=True):
@@ -55,7 +60,7 @@ class Holdings(msgspec.Struct, frozen=True):
     copies: tuple[Copies, ...] = ()
     stores: tuple[int, ...] = ()
     stores_needed: int = 0
-    has_fleet: bool = True
+    has_fleet: bool = True  # whether any node runs workloads
 
 
 class Use(msgspec.Struct, frozen=True):
@@ -75,21 +80,22 @@ class ConnectionUse(msgspec.Struct, frozen=True):
 
 
 class Miss(msgspec.Struct, frozen=True):
-    """How a service misses its objective at present. `summary` is a clause. A miss that `is_grave` is a problem."""
+    """How a service misses its objective at present, in words. If the miss `is_grave`, the cluster reports it as a problem."""
 
     summary: str
     is_grave: bool
 
 
 class Entrance(msgspec.Struct, frozen=True):
-    """The nodes to which DNS sends the visitors of a route's host, or the `error` of resolving it, or why it is `skipped`.
+    """The nodes to which DNS sends the visitors of one host name.
 
-    `nodes` and `ipv6_nodes` have the node of each IPv4 and IPv6 address, or 0 if it is among the `foreign_addresses`.
-    On the `unserved_nodes`, no proxy is known to be ready.
+    `error` says why resolving the name has failed, and `skipped` why it was not tried. `nodes` and `ipv6_nodes` have the node of
+    each IPv4 and IPv6 address, or 0 for an address of no known node, which is then among the `foreign_addresses`. On the
+    `unserved_nodes`, no proxy is known to be ready.
 
     If the cluster manages the host's DNS records, visitors avoid a dead machine after `failover_s`, and the records can name the
-    `spare_nodes` instead. `needs_wildcard` means that this holds only if the host is resolved through a wildcard record. Records
-    for the host itself would take precedence, and a lookup cannot tell the two apart.
+    `spare_nodes` instead. Otherwise `failover_s` is 0. `needs_wildcard` means that the cluster manages only a wildcard record. A
+    record for the host itself would take precedence, and a lookup cannot show whether one exists.
     """
 
     host: str
@@ -107,22 +113,24 @@ class Entrance(msgspec.Struct, frozen=True):
 class ClusterState(msgspec.Struct, frozen=True):
     """All that is known about a cluster. What could not be read is empty or None, and the engine reports it as unknown."""
 
-    tables: Tables
+    tables: Tables  # the scheduler's state: nodes, workloads and tasks
     members: tuple[Member, ...] = ()
     holdings: Holdings | None = None
     use: dict[str, Use] = {}  # by service
-    batch: Use = Use(0)  # of all other tasks together
-    headrooms: dict[str, Headroom] = {}
-    misses: dict[str, Miss] = {}
-    peaks_mib: dict[str, int] = {}  # of one replica, for the services whose memory a scenario lowers
-    is_current: bool = True
-    missing: tuple[int, ...] = ()  # the nodes whose share of the history could not be read
+    batch: Use = Use(0)  # the use of all tasks together that belong to no service
+    headrooms: dict[str, Headroom] = {}  # by service: its busy load, and the rate of requests that its replicas can take
+    misses: dict[str, Miss] = {}  # by service
+    peaks_mib: dict[str, int] = {}  # a replica's peak memory, for each service whose memory limit the scenario lowers
+    is_current: bool = True  # False if the responding node has no quorum, so that its state may be outdated
+    missing: tuple[int, ...] = ()  # the nodes whose recorded metrics could not be read
     carried: dict[str, int] = {}  # the replicas that each service has at its busy load, before a scenario
     added: tuple[int, ...] = ()  # the nodes that exist only in a scenario
     changed: frozenset[str] = frozenset()  # the workloads that a scenario gives fresh or more tasks
     is_complete: bool = True  # False if the tables could not be read
-    taken: dict[int, Use] = {}  # by node: the part of its offer that programs outside Loggos use, or that is stolen
-    scarce: tuple[Resource, ...] = ()  # what nodes and workloads have lacked for longer than a burst, with causes first
+    # By node: the CPU and memory that tasks cannot get, because programs outside Loggos or the hypervisor take them.
+    taken: dict[int, Use] = {}
+    # The resources for which work has waited for longer than a burst. A cause comes before its consequences.
+    scarce: tuple[Resource, ...] = ()
     connections: dict[str, ConnectionUse] = {}  # by database
     rolled: frozenset[str] = frozenset()  # the services whose replicas a scenario replaces
     entrances: tuple[Entrance, ...] = ()
@@ -139,6 +147,8 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
     """What happens, in this order: nodes are added, `specs` are applied, the load changes, and the nodes in `without` fail.
 
     With `is_removal`, those nodes are drained and removed instead. The workloads in `changed` get fresh tasks.
+
+    `load` is a multiple of today's busy load. `specs` and `queues` are the workloads and scheduling queues to deploy.
     """
 
     without: tuple[int, ...] = ()

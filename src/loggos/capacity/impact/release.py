@@ -1,4 +1,10 @@
-"""The result of a dry run: whether a fleet file fits at each step of its release, and what the cluster survives afterwards."""
+"""Computes the result of `loggos fleet apply --dry-run`: whether a release fits on the nodes, and survives the loss of one.
+
+A *release* is one deployment of an application's *workloads*, its services and batch tasks. It is placed in four steps, each of
+which has an outcome of the type `NodeLoss`: the `command` that runs first, such as a migration; the `rollout`, with an extra
+replica of each updated service; all `services` afterwards; and the batch `tasks`. An `Impact` adds the predicted *fate* of each
+service, such as "serves" or "stops".
+"""
 
 from __future__ import annotations
 
@@ -14,17 +20,18 @@ from loggos.fleet.placement.node_loss import NodeLoss
 from loggos.fleet.placement.release import place_release
 from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
 
-OTHERS: Final = "(other workloads)"  # stands for those that the user may not view
+OTHERS: Final = "(other workloads)"  # the name that replaces those of the workloads that the user may not view
 Outcome = TypeVar("Outcome", bound=NodeLoss)
 
 
 def release_fit(
     state: ClusterState, specs: Sequence[WorkloadSpec], queues: Sequence[QueueSpec], changed: Collection[str]
 ) -> ReleaseFit:
-    """Return how valid specifications would fit. The workloads in `changed` get fresh tasks."""
+    """Return how a release of valid specifications would fit. The replicas of the workloads in `changed` are replaced."""
     command, rollout, services, tasks, after = place_release(state.tables, specs, queues, changed)
     state = released(state, after, changed)
     losses = each_loss(state, Scenario())
+    # The rollout need not fit, because an old replica can stop before its successor starts.
     fits = all(step.fits for step in (command, services, *tasks) if step)
     survives = services.fits and all(loss.fits for loss in losses)
     return ReleaseFit(fits, survives, command, rollout, services, tasks, losses, what_if(state, Scenario()))
@@ -52,9 +59,11 @@ def masked(fit: ReleaseFit, is_visible: Callable[[str], bool]) -> ReleaseFit:
         return effect
 
     def masked_impact(impact: Impact) -> Impact:
+        # Hidden workloads with the same fate merge into one effect, which is shown only if it is a failure.
         distinct = dict.fromkeys(map(masked_effect, impact.effects))
         effects = [effect for effect in distinct if effect.name != OTHERS or effect.fate in FAILURES]
         lost = [loss for loss in impact.lost if is_visible(loss.workload)]
+        # The limits and the notes on missing evidence can name any workload, so they are dropped.
         return replace(masked_placement(impact), effects=effects, lost=lost, limits=[], unknown=[], unmeasured=[])
 
     return replace(

@@ -1,4 +1,9 @@
-"""The results of the what-if engine (engine.py), which predicts what a scenario, such as a lost node, would do to a cluster."""
+"""The results of the what-if engine (engine.py), which predicts what a scenario, such as a lost node, would do to a cluster.
+
+These structs are printed by `loggos plan what-if`, also as JSON. A *load* is a multiple of today's load at busy times. A *routed*
+service gets visitors' requests through the cluster's proxy, and its *headroom* is what is known of the rate that its replicas can
+take. A *clause* is a text that can be put into a sentence.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,7 @@ from loggos.fleet.state.headroom import Headroom
 # A host is "unreachable" if its DNS records keep sending visitors to a dead machine.
 Fate = Literal["serves", "pauses", "degraded", "unknown", "failing", "unreachable", "overloaded", "read-only", "stops"]
 FATES: Final[tuple[Fate, ...]] = get_args(Fate)
-FAILURES: Final = FATES[FATES.index("failing") :]
+FAILURES: Final = FATES[FATES.index("failing") :]  # "failing" and all worse fates
 Verdict = Literal["survives", "fails", "unknown"]
 
 
@@ -25,12 +30,12 @@ class Effect(msgspec.Struct, frozen=True):
     name: str
     fate: Fate
     why: str = ""
-    replicas: int | None = None  # of a service or database: those that would run
-    cause: str = ""  # the used service whose fate it shares
+    replicas: int | None = None  # for a service or database, the number of replicas that would serve
+    cause: str = ""  # the dependency from which a service inherits this fate, or "" if the fate is its own
 
 
 class Loss(msgspec.Struct, frozen=True):
-    """Data that is gone if the absent nodes never return. `workload` is that of a volume or database."""
+    """Data that is gone if the lost nodes never return. `what` describes it, and `workload` owns the volume or the database."""
 
     kind: Literal["volume", "commits", "partitions", "blocks"]
     what: str
@@ -38,7 +43,10 @@ class Loss(msgspec.Struct, frozen=True):
 
 
 class Limit(msgspec.Struct, frozen=True):
-    """A use against its capacity. If it `grows` with the load, it is reached at `capacity / used` times the scenario's load."""
+    """A use against its capacity. If it `grows` with the load, it is reached at `capacity / used` times the scenario's load.
+
+    `workload` names the service that the limit belongs to, and is "" for a limit of the machines.
+    """
 
     name: str
     used: float
@@ -62,18 +70,20 @@ class Impact(NodeLoss, frozen=True, kw_only=True):
 
     It `fits` unless a replica finds no node, something fails, or a use exceeds its capacity. The `verdict` is "survives" only if
     it fits and no fate is unknown. `unknown` has a clause for each piece of evidence that is missing.
+
+    The base class has the scheduler's part: the replicas that would be `unplaced`, `evicted` or `waiting`.
     """
 
     verdict: Verdict = "unknown"
     effects: list[Effect] = []  # the worst first
     lost: list[Loss] = []
-    limits: list[Limit] = []  # the first is the one that binds first
+    limits: list[Limit] = []  # the most urgent first
     unknown: list[str] = []
-    unmeasured: list[str] = []  # the routed services whose limit is not known, so that they may bind earlier
+    unmeasured: list[str] = []  # the routed services whose capacity is unknown, and may be reached before any of `limits`
 
     @property
     def failures(self) -> list[Effect]:
-        """What would not serve its users."""
+        """The effects whose fate is among FAILURES."""
         return [effect for effect in self.effects if effect.fate in FAILURES]
 
     @property
@@ -89,11 +99,11 @@ class Impact(NodeLoss, frozen=True, kw_only=True):
 
 
 class Need(msgspec.Struct, frozen=True):
-    """The replicas that a routed service needs for a load. `needed` is None if that is unknown, or if `bottleneck` binds."""
+    """The replicas that a routed service needs for a load. `needed` is None if that is unknown, or if there is a `bottleneck`."""
 
     headroom: Headroom
     load_per_s: float
-    replicas: int  # that it would have, after autoscaling
+    replicas: int  # the replicas that the service would have, after autoscaling
     needed: int | None
     bottleneck: str = ""  # what saturates however many replicas there are
     obstacle: str = ""  # why it cannot simply get more replicas, as a clause
@@ -113,12 +123,14 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class ReleaseFit(msgspec.Struct, frozen=True):
-    """How a release would fit on the nodes.
+    """How a release, one deployment of an application, would fit on the nodes.
 
-    `command`, `rollout`, `services` and `tasks` are the placements at each step of the release, as in `ReleaseSteps`. `fits` does
-    not depend on `rollout`, since an old replica can stop first. `losses` has the impact of losing each node afterwards.
+    Four fields have the scheduler's outcome at each step: `command` for the command that runs first, such as a migration;
+    `rollout` for an extra replica of each updated service; `services` for all replicas afterwards; and `tasks` for each batch
+    workload. A step that the release does not have is None. `fits` ignores `rollout`, since an old replica can stop first.
 
-    `impact` is that of the release itself. An older agent sends none.
+    `impact` is that of the release itself, and is None from a node with an earlier version of Loggos. `losses` has the impact of
+    losing each node afterwards.
     """
 
     fits: bool

@@ -1,7 +1,12 @@
-"""What a scenario, such as the loss of a node, does to services, databases and volumes.
+"""Predicts what a scenario, such as the loss of a node, does to services, databases and volumes, for the what-if engine.
 
-Most functions return a *fate* (results.py), and a clause with its reason. The rules that they predict are described in
-docs/guides/fleet.md and docs/reference/postgres.md.
+Most functions return a *fate* and its reason in words. FATES orders the fates from "serves" to "stops". In between are, among
+others, "pauses" (the service resumes by itself) and "degraded" (it has fewer replicas than it wants).
+
+Each replica is a `Task`. A *volume* is a directory on one node, so its replica cannot move. A *singleton* (`is_exclusive`) must
+never run twice at once. A *route* sends visitors' requests to a service through the *proxy*. Without a *quorum*, a majority of
+the cluster's voting nodes, no replica is started. `is_removal` means that nodes are drained in an orderly way, and do not fail.
+The times in the messages are those of the fail-overs that docs/reference/postgres.md and redis.md describe.
 """
 
 from __future__ import annotations
@@ -32,7 +37,11 @@ _DEPENDENT: Mapping[Fate, str] = {
 
 
 class Replicas(NamedTuple):
-    """A service's replicas in a scenario. Those that are `kept` are not disturbed, and those that are `gone` ran before."""
+    """A service's replicas in a scenario.
+
+    Of the `wanted` number, those in `kept` keep running undisturbed, and those in `started` are placed by the scenario. Those in
+    `gone` served before, and are lost or stopped.
+    """
 
     spec: WorkloadSpec
     wanted: int
@@ -54,7 +63,7 @@ class Replicas(NamedTuple):
 
     @property
     def has_one_worker(self) -> bool:
-        """Whether the primary does all the work. A route leads to every replica."""
+        """Whether the service has a primary that does all the work. With a route, every replica gets requests instead."""
         return bool(self.spec.primary) and not self.spec.routes
 
     @property
@@ -69,8 +78,9 @@ class Replicas(NamedTuple):
 
 
 def service_effect(replicas: Replicas, *, has_quorum: bool, is_removal: bool) -> Effect:
-    """Return the fate of a service or database by its own replicas."""
+    """Return the fate of a service or database by its own replicas, without regard to its load or its dependencies."""
     spec = replicas.spec
+    # PostgreSQL `is_synchronous`, and Redis `needs_majority` of its instances. Without any replica, the general rules apply.
     if managed_of(spec).is_synchronous and replicas.serving:
         fate, why = _database_fate(replicas, has_quorum=has_quorum)
     elif managed_of(spec).needs_majority and replicas.serving and replicas.serving < replicas.wanted:
@@ -81,6 +91,7 @@ def service_effect(replicas: Replicas, *, has_quorum: bool, is_removal: bool) ->
 
 
 def _service_fate(replicas: Replicas, *, has_quorum: bool, is_removal: bool) -> tuple[Fate, str]:
+    """Return the fate of an ordinary service and the reason. The cases are tested from the gravest to the mildest."""
     spec = replicas.spec
     if not replicas.serving and replicas.running:
         return "unknown", "none of its replicas is ready at present"
@@ -109,6 +120,7 @@ def _service_fate(replicas: Replicas, *, has_quorum: bool, is_removal: bool) -> 
 
 
 def _why_missing(replicas: Replicas, *, has_quorum: bool) -> str:
+    """Return why a service would have fewer serving replicas than it wants."""
     if replicas.waiting:
         return "a replica does not move, but waits for the node with its volume"
     if len(replicas.running) >= max(replicas.wanted, 1):
@@ -125,10 +137,12 @@ def _database_fate(replicas: Replicas, *, has_quorum: bool) -> tuple[Fate, str]:
     if not has_quorum:
         return "stops", "without a quorum, the primary steps down once it misses a standby, and none is promoted"
     has_primary = any(task.is_primary for task in replicas.kept)
+    # The last instance is or becomes the primary: with only two instances, the standby is always the synchronous one.
     if left == 1 and (has_primary or replicas.wanted == 2):
         return "read-only", "a commit needs the primary and a standby, and one instance would run"
     if left == 1:
         return "stops", "one instance would run, which is promoted only if it is the synchronous standby, and cannot commit"
+    # The missing instances are missing already, so the scenario disturbs none.
     if not replicas.gone:
         return "degraded", f"{left} of {replicas.wanted} instances would run"
     if replicas.keeps_primary:
@@ -178,7 +192,8 @@ def lost_volumes(tables: Tables, services: Mapping[str, Replicas], absent: Colle
         gone = [volume for volume in volumes if volume.node in absent]
         replicas = services.get(name)
         if replicas is not None and managed_of(replicas.spec).needs_majority and len(gone) < len(volumes):
-            continue  # as in any fail-over, it loses at most the last seconds of writes
+            # A Redis with a surviving instance loses at most the last seconds of writes, as in any fail-over.
+            continue
         if replicas is None or not managed_of(replicas.spec).is_synchronous:
             yield from (Loss("volume", f"the volume {volume.label} on node {volume.node}", name) for volume in gone)
         elif len(gone) == len(volumes):

@@ -1,7 +1,11 @@
-"""What a scenario does to new visitors, who go where the DNS records of a route's host send them.
+"""Predicts what the loss of nodes does to new visitors, whom DNS keeps sending to a dead machine. Part of the what-if engine.
 
-An `Entrance` is one routed host, with the nodes at its addresses. Its `failover_s` is the time within which Loggos takes a dead
-machine out of the records, or 0 if Loggos does not manage them.
+Visitors enter the cluster through the *proxy*, a load balancer on the nodes. An `Entrance` is one host name that the proxy
+serves, with the node behind each of its DNS addresses. Its `failover_s` is the time within which Loggos takes a dead machine out
+of the DNS records, or 0 if Loggos does not manage them. The records can then name its `spare_nodes` instead. On its
+`unserved_nodes`, no proxy is ready.
+
+A host's *fate* is "serves", "pauses" (until the records change), "unreachable" or "unknown".
 """
 
 from __future__ import annotations
@@ -27,10 +31,11 @@ class Share(NamedTuple):
 def visitor_effects(
     entrances: Sequence[Entrance], absent: Collection[int], *, has_quorum: bool, is_removal: bool
 ) -> Iterator[Effect]:
-    """Yield the fate of each routed host."""
+    """Yield the fate of each host name without the `absent` nodes. With `is_removal`, they are drained instead of failing."""
     for entrance in entrances:
         fate, why = _fate_at_nodes(entrance, absent, has_quorum=has_quorum, is_removal=is_removal)
         doubt = why_unknown(entrance)
+        # A known failure takes precedence over addresses that could not be checked.
         if doubt and fate != "unreachable":
             yield Effect("visitors", entrance.host, "unknown", doubt)
         else:
@@ -72,6 +77,7 @@ def misdirected(entrance: Entrance, share: Share) -> str:
     """Return a clause that says how many visitors are sent to a machine that has died, and for how long."""
     meet = f"{share} meet a dead machine"
     if entrance.failover_s:
+        # With `needs_wildcard`, Loggos manages only a wildcard record, which a record for the host itself would override.
         condition = " and no record of its own hides the wildcard" if entrance.needs_wildcard else ""
         return f"{meet} for about {entrance.failover_s} s, if the DNS provider responds{condition}"
     return f"{meet} until you change its DNS records and their TTL passes: [proxy.dns] changes them for you"

@@ -1,4 +1,12 @@
-"""Puts the results of the what-if engine (results.py) into words, for the commands and the console."""
+"""Puts the results of the what-if engine into words, for the commands and the web console.
+
+The engine predicts the `Impact` of a scenario, such as a lost node or more load. An impact has a verdict, an `Effect` with the
+*fate* (outcome) of each service or piece of data, and *limits*, which compare a use with its capacity. A scenario *holds* if the
+cluster survives it. The limit that *binds* is the one that a growing load reaches first.
+
+A `Need` has the replicas that a service needs for the load. It rests on the service's *headroom*: its load at busy times, and the
+rate that a replica can take, which may be only a lower bound.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +17,15 @@ from loggos.base.plurals import counted
 from loggos.capacity.impact.results import Answer, Effect, Impact, Need
 from loggos.fleet.state.headroom import figure, rate
 
-CLAUSES_MAX: Final = 3  # in one sentence; tables have the rest
-HOLDS: Final = {"fails": "no", "unknown": "unknown", "survives": "yes"}  # by verdict, the worst first
+CLAUSES_MAX: Final = 3  # A sentence lists at most this many items. The tables that are shown with it have the rest.
+HOLDS: Final = {"fails": "no", "unknown": "unknown", "survives": "yes"}  # the answer to "does it hold?" for each verdict
 NEED_COLUMNS: Final = ("", "headroom today", "planned requests/s", "replicas", "needed")
 ONE_NODE: Final = (
     "The cluster has one node, so nothing would run after its loss, and its data would be gone unless you have a backup."
     " Three nodes survive the loss of one."
 )
-_VERBS: Final = {  # for one thing, and for several
+# The words for each fate, in the singular and in the plural.
+_VERBS: Final = {
     "serves": ("keeps serving", "keep serving"),
     "pauses": ("pauses", "pause"),
     "degraded": ("has fewer replicas", "have fewer replicas"),
@@ -27,11 +36,12 @@ _VERBS: Final = {  # for one thing, and for several
     "read-only": ("takes no writes", "take no writes"),
     "stops": ("stops", "stop"),
 }
-FACTOR_SHOWN_MAX: Final = 100  # times the busy load; a limit that is further away gets no exact figure
+FACTOR_SHOWN_MAX: Final = 100  # A limit that is reached only beyond this multiple of the busy load gets no exact figure.
 
 
 def clause(effect: Effect) -> str:
     """Return an effect with its reason, such as "db stops (a replica does not move, ...)"."""
+    # The quorum is worded only as lost or unknown, so this function is not for a quorum that serves or pauses.
     if effect.kind == "quorum":
         return f"the quorum is {'lost' if effect.fate == 'stops' else 'not known'} ({effect.why})"
     return f"{_brief(effect)} ({effect.why})" if effect.why else _brief(effect)
@@ -40,15 +50,18 @@ def clause(effect: Effect) -> str:
 def _brief(effect: Effect) -> str:
     """Return an effect without its reason, such as "db stops"."""
     singular, plural = _VERBS[effect.fate]
+    # The name of partitions or blocks begins with their number, as in "3 partitions".
     is_several_data = effect.kind in ("partitions", "blocks", "files") and not effect.name.startswith("1 ")
-    is_other_workloads = effect.name.startswith("(")  # the stand-in for those that the user may not view
+    # The name "(other workloads)" stands for all workloads that the user may not view.
+    is_other_workloads = effect.name.startswith("(")
     return f"{effect.name} {plural if is_several_data or is_other_workloads else singular}"
 
 
 def summary(impact: Impact) -> str:
-    """Return what fails or is not known, as a phrase, or "" if there is nothing. It gives the reason of the first only."""
+    """Return what fails or is not known, as a phrase, or "" if there is nothing. Only the first effect gets its reason."""
     effects = [effect for effect in impact.effects if effect.fate == "unknown"] if impact.fits else impact.failures
-    effects = [effect for effect in effects if effect.name not in impact.unplaced]  # `impact.summary` names those
+    # Services whose replicas find no node are left out, because `impact.summary()` names them below.
+    effects = [effect for effect in effects if effect.name not in impact.unplaced]
     effects.sort(key=lambda effect: bool(effect.cause))  # causes before their consequences
     parts = []
     if placement := impact.summary():
@@ -97,6 +110,7 @@ def binding_sentence(impact: Impact, load: float = 1.0) -> str:
         factor = load / first.share
         when = f"at about {figure(factor)} times" if factor < FACTOR_SHOWN_MAX else f"beyond {FACTOR_SHOWN_MAX} times"
         sentence = f"What binds first, {when} the busy load, is the {first}."
+    # These services would run, but it is unknown whether they take the load, for a reason of their own and not of a dependency.
     doubted = [effect.name for effect in impact.effects if effect.fate == "unknown" and effect.replicas and not effect.cause]
     if names := sorted({*impact.unmeasured, *doubted}):
         remedy = ": `loggos plan measure` finds it" if names == impact.unmeasured else ""
@@ -130,6 +144,7 @@ def need_sentences(answer: Answer) -> list[str]:
 
 
 def _need_sentence(need: Need) -> str:
+    """Return a sentence if a service has a bottleneck or is known to need more replicas, and otherwise ""."""
     name = need.headroom.service
     if need.bottleneck:
         return (
@@ -143,7 +158,10 @@ def _need_sentence(need: Need) -> str:
 
 
 def _bound(need: Need) -> str:
-    """Return the words that precede the number of needed replicas if it is only a bound, or else ""."""
+    """Return the words that precede the number of needed replicas if it is only a bound, or else "".
+
+    A saturated service may have more demand than was counted. If a replica's capacity is a lower bound, fewer replicas may do.
+    """
     if need.headroom.is_saturated:
         return "at least "
     return "at most " if need.headroom.is_lower_bound and need.needed != 1 else ""

@@ -1,5 +1,8 @@
 """Serves `loggos plan measure`, which finds the load that one replica of a service can take.
 
+Each node has an *agent*, the process that manages its workloads. Visitors' requests pass through the *proxies*, the load
+balancers on the nodes. A service's *objective* is its target for latency and errors. A `Procedure` holds one measurement's state.
+
 A live measurement *shifts* more and more of the visitors' requests to one replica. A generated one starts *spares*, which are
 replicas without visitors, and sends requests for the user's paths to them. The agent that the client has reached runs the
 measurement, for as long as that client keeps polling. A `Measuring` row on the log records that it runs.
@@ -8,9 +11,9 @@ After a failure, the shift and the spares end by themselves:
 
 | what fails                | the shift                           | the spares                                          |
 |---------------------------|-------------------------------------|-----------------------------------------------------|
-| the command               | ends after CLIENT_SILENCE_S         | the same                                            |
-| the measuring agent       | its lease expires in each proxy     | the state machine stops them when it is fenced      |
-| the leader, or the quorum | this agent stops renewing it        | it stops them once it can; their shims do so anyway |
+| the command               | ends after CLIENT_SILENCE_S         | are stopped after CLIENT_SILENCE_S                  |
+| the measuring agent       | its lease expires in each proxy     | are stopped when the agent's registration expires   |
+| the leader, or the quorum | this agent stops renewing it        | are stopped by this agent, or by their supervisors  |
 """
 
 from __future__ import annotations
@@ -44,13 +47,14 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.endpoints import Endpoints
 
 CLIENT_SILENCE_S: Final = 6.0  # a measurement ends if its client has not polled for this long
-CHECK_S: Final = 0.5  # between checks whether a measurement must end, and the length of a client's poll
-GENERATED_S_MIN: Final = 45.0  # that must be left after a live lower bound, for generated requests to be worth trying
-_EXPECTED: Final = (LoggosError, ApiError, CommandRejectedError)
+CHECK_S: Final = 0.5  # the time between two checks whether a measurement must end, and for which a client's poll waits
+# If the visitors are too few to fill a replica, requests are generated only if at least this much time is left.
+GENERATED_S_MIN: Final = 45.0
+_EXPECTED: Final = (LoggosError, ApiError, CommandRejectedError)  # the errors that are reported to the user as a failure
 
 
 class _Running:
-    """A measurement of this agent. After its end it is kept for its client, at least for CLIENT_SILENCE_S."""
+    """A measurement that this agent runs. After its end, it is kept until its client has been silent for CLIENT_SILENCE_S."""
 
     def __init__(self, procedure: Procedure, heard_s: float) -> None:
         self.procedure = procedure
@@ -60,7 +64,7 @@ class _Running:
 
 
 class MeasureApi:
-    """Serves `routes`, and answers the requests of the agents that measure. Tests override `why_over` to plant bugs."""
+    """Provides the handlers in `routes`. Tests override `why_over` to check that a broken version is detected."""
 
     def __init__(self, context: Agent, endpoints: Endpoints, host: Host) -> None:
         self._context = context
@@ -71,6 +75,7 @@ class MeasureApi:
             serve(MEASURE_FOLLOW, self._follow),
             serve(MEASURE_STOP, self._stop),
         )
+        # A measuring agent needs readings from the proxies, replicas and spares on all nodes. These handlers serve this node's.
         answer_gauges(context, endpoints, host)
         answer_reads(context, host)
         self._is_ending = False  # whether the task of `_end_leftovers` runs
@@ -80,14 +85,17 @@ class MeasureApi:
         return self._context.env.clock.monotonic()
 
     async def _start(self, call: Call, arguments: Measure) -> None:
+        """Record the measurement in the replicated log, and run it in the background. Raises ApiError if it cannot start."""
         context = self._context
         name = arguments.name
         if arguments.id in self._running:  # the client has repeated its call
             return
+        # The feature level is the version of the protocol that all nodes support. Older nodes do not know these commands.
         if context.log.level < CAPACITY_LEVEL:
             raise level_not_active_error("`loggos plan measure`", CAPACITY_LEVEL, context.log.level)
         rows = find_rows(context.machine, call, name)
         self._require_measurable(arguments, rows.spec, rows.workload.revision)
+        # The epoch identifies this agent's registration, so the row is removed if the agent is lost.
         row = Measuring(name, arguments.id, rows.workload.revision, context.config.id, context.epoch, call.principal.name)
         running = _Running(Procedure(context, row, self._now_s() + arguments.duration_s), self._now_s())
         self._forget_ended()
@@ -95,6 +103,7 @@ class MeasureApi:
         context.access.record_administration(call.principal, "plan measure", call.client, workload=name, paths=arguments.paths)
         try:
             await commit(context, BeginMeasurement(row))
+        # The command may have been committed although the call has failed, so its row may need to be removed.
         except BaseException:
             del self._running[row.id]
             self._end_leftovers()
@@ -112,6 +121,7 @@ class MeasureApi:
         if not why_not:
             return
         if refusal := _refusal(spec, why_not, arguments.paths):
+            # If the service is being changed, as by a rollout, that is the more useful explanation.
             raise ApiError(why_changed(machine, name, revision) or refusal, 409)
 
     def _forget_ended(self) -> None:
@@ -121,6 +131,7 @@ class MeasureApi:
                 del self._running[measurement_id]
 
     async def _follow(self, call: Call, arguments: OfMeasurement) -> Progress:
+        """Handle a client's poll, which keeps the measurement alive. Return the progress that the client has not seen yet."""
         running = self._find(call, arguments)
         running.heard_s = self._now_s()
         if not _has_ended(running):
@@ -156,6 +167,7 @@ class MeasureApi:
             return "the command has ended"
         recorded = context.machine.measuring.get(row.service)
         has_lost_row = recorded is None or recorded.id != row.id
+        # An agent that is not `is_in_touch` receives nothing from the leader, and may have been replaced without knowing it.
         if context.log.leader != leader or not context.is_in_touch or has_lost_row:
             return "the leader changed, or the measuring node lost contact: measure again when `loggos status` shows no problem"
         if running.procedure.left_s < 0:
@@ -178,7 +190,7 @@ class MeasureApi:
                 raise MeasurementError(f"a rollout of {row.service} has begun")
             running.result = measuring.result()
         except* _EXPECTED as errors:
-            first: BaseException = errors
+            first: BaseException = errors  # Task groups nest their errors. The first one is reported.
             while isinstance(first, BaseExceptionGroup):
                 first = first.exceptions[0]
             running.failure = f"the measurement of {row.service} has no result: {first}"
@@ -186,6 +198,7 @@ class MeasureApi:
 
     async def _measure(self, procedure: Procedure, paths: tuple[str, ...]) -> Measurement:
         """Measure with the visitors' requests. If those cannot be used or are too few, generate requests for `paths`."""
+        # The service is first observed under its usual load, as a baseline.
         await procedure.watch_usual()
         try:
             result = await LiveMeasurement(procedure).run()
@@ -194,6 +207,7 @@ class MeasureApi:
                 raise MeasurementError(refusal) from None
             procedure.lines.append(f"The visitors' requests are not used, because {why}.")
         else:
+            # A lower bound means that the visitors were too few to bring the replica to its limit.
             if paths and not result.is_lower_bound:
                 procedure.notes.append("The visitors' requests were enough, so --path was not used.")
             if not result.is_lower_bound or not _can_generate(procedure, paths):
@@ -205,7 +219,7 @@ class MeasureApi:
         return await GeneratedMeasurement(procedure, self._host, paths).run()
 
     def _leftovers(self) -> list[Measuring]:
-        """Return this agent's rows that no measurement needs. A proposal with an unknown outcome can leave one."""
+        """Return this agent's `Measuring` rows whose measurement has ended or never started, as after a commit that timed out."""
         context = self._context
         own_rows = [row for row in context.machine.measuring if (row.node, row.epoch) == (context.config.id, context.epoch)]
         return [row for row in own_rows if row.id not in self._running or _has_ended(self._running[row.id])]
@@ -239,7 +253,10 @@ def _has_ended(running: _Running) -> bool:
 
 
 def _refusal(spec: WorkloadSpec, why_not: str, paths: tuple[str, ...]) -> str:
-    """Return why a service whose visitors' requests cannot be used cannot be measured at all, or ""."""
+    """Return why a service cannot be measured with generated requests either, or "" if it can.
+
+    `why_not` says why its visitors' requests cannot be used.
+    """
     reason = f"the visitors' requests to {spec.name} cannot be used, because {why_not}"
     if unsafe := why_no_spare(spec):
         return f"{reason}, and a replica without visitors is not safe, because {unsafe}: measure a copy of it in another cluster"

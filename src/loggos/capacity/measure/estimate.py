@@ -1,6 +1,8 @@
-"""Works out a service's *headroom*, the rate of requests that a replica takes within the objective. This module is pure.
+"""Works out a service's *headroom*, the rate of requests that a replica takes within the objective. This module does no I/O.
 
-There are two sources: a measurement (`loggos plan measure`), and an estimate from the history. `_reconciled` chooses one.
+The *objective* (a `Goal`) is the service's target for latency and errors. There are two sources for the rate: a *measurement*,
+which is a load test by `loggos plan measure`, and an estimate from the *history* of the service's metrics. `_reconciled` chooses
+one. A service is *saturated* if more requests bring no more responses. A limit is *shared* if it is a backend of all replicas.
 
 The history is a sequence of *steps*, which are joined into *windows* with enough requests (estimate_steps.py). A *run* is a
 stretch of consecutive windows, here those in which the service was saturated (estimate_saturation.py). `calm` is the quietest
@@ -9,6 +11,10 @@ windows joined into one, which shows the latencies without a queue.
 The history gives a replica's *peak*, the rate at which it would never be idle: the rate at which it saturated, or else the one
 to which its rising latency or its CPU points. Without any of these, one worker is assumed, which gives a lower bound. The load
 within the objective is the peak less a reserve for bursts, by Kingman's approximation of the time in the queue.
+
+In a `Step`, `requests`, `served`, `refused` and `abandoned` are rates per second, `cpu` is in cores, and `in_flight` is the mean
+number of unfinished requests. Of those, `waiting` ones are queued in the *proxy*, the load balancer, and `queued` ones at the
+replicas' sockets. A *worker* is a thread or process of a replica that handles one request at a time.
 """
 
 from __future__ import annotations
@@ -30,25 +36,26 @@ from loggos.fleet.state.headroom import Headroom, figure, rate
 from loggos.fleet.state.measurements import Measurement
 from loggos.fleet.state.table_rows import Revision
 
-BUSY_QUANTILE: Final = 0.9
+BUSY_QUANTILE: Final = 0.9  # This quantile of the windows' rates counts as the busy load.
 HOUR_S: Final = 3_600
-LATEST_WINDOWS: Final = 12  # whose load counts by itself, so that a rise shows at once
-HELD_S: Final = 30  # for which a load must have been served; a shorter burst may only have filled a backend's queue
+LATEST_WINDOWS: Final = 12  # The quantile is also taken of this many latest windows alone, so that a rise shows at once.
+HELD_S: Final = 30  # A load counts as served only after this long. A shorter burst may only have filled a backend's queue.
 UTILISATION_MIN: Final = 0.3  # Kingman's approximation is used only between these shares of the peak.
 UTILISATION_MAX: Final = 0.9
-KNEE: Final = 1.3  # the factor by which the latency must have grown with the load
+KNEE: Final = 1.3  # A latency that has grown with the load by this factor shows a queue.
 CONTRADICTED_BELOW: Final = 0.75  # A measurement is not used if a replica has saturated below this share of it,
 CONTRADICTED_ABOVE: Final = 2.0  # or has served more than this multiple of it within the objective.
-POOLING_POLICIES: Final = ("", "least_request")  # they send a request past a busy replica
-BUCKET_ERROR: Final = 1.1  # The buckets of the latencies' histogram add up to 9 %.
+# These load balancing policies ("" is the default) avoid a busy replica, so the replicas share their reserve for bursts.
+POOLING_POLICIES: Final = ("", "least_request")
+BUCKET_ERROR: Final = 1.1  # Latencies come from a histogram, whose buckets overstate them by up to 9 %.
 SAME_COUNT: Final = 0.5  # Means of the number of replicas that differ by less count as equal.
-NEAR_BUSY: Final = 0.9  # of the busy load, from which a window counts as busy
-TAIL_RATIO_MAX: Final = 2.5  # of the p99 to the median, as far as latencies with a queue are trusted
+NEAR_BUSY: Final = 0.9  # A window counts as busy from this share of the busy load.
+TAIL_RATIO_MAX: Final = 2.5  # the largest ratio of the p99 to the median that is accepted from latencies that include a queue
 MORE_REPLICAS_MIN: Final = 1.4  # the factor by which two counts must differ to show whether more replicas help
-UNSATURATED_SHARE: Final = 0.95  # of the highest rates without saturation, which the peak is at least
-VARIED: Final = 1.5  # times the calm rate, from which the load has varied enough to compare the two
+UNSATURATED_SHARE: Final = 0.95  # The peak is at least this share of the highest rates that were served without saturation.
+VARIED: Final = 1.5  # The busy and the calm windows are compared only if their rates differ by this factor.
 ONE_PROCESS_CORES: Final = 1.1  # A replica that uses more is not bound to one core.
-KNEE_WORKERS_MIN: Final = 0.25  # that must be busy on average before a queue can explain a longer latency
+KNEE_WORKERS_MIN: Final = 0.25  # A queue can explain a longer latency only if this many workers are busy on average.
 EXPONENTIAL_SPREAD: Final = 0.81  # `Step.spread` of exponentially distributed latencies
 
 
@@ -64,7 +71,11 @@ class _Peak(NamedTuple):
 def headroom_of(
     revision: Revision, replicas: int, steps: Sequence[Step], measurement: Measurement | None, measured: WorkloadSpec | None
 ) -> Headroom:
-    """Return the headroom of a service at `revision`. `measured` is the specification that was measured, if it is known."""
+    """Return the headroom of a service that runs `replicas` of `revision`, one version of its specification.
+
+    `steps` is its history. `measurement` is its last load test, if any, and `measured` is the specification that was tested, if
+    that is still known.
+    """
     spec = revision.spec
     windows = windows_of(steps)
     loads = [window.requests for window in windows] or [step.requests for step in steps if step.requests]
@@ -76,6 +87,7 @@ def headroom_of(
     headroom = _estimated(unknown, spec, of_revision, runs)
     if measurement is not None:
         stored = from_measurement(measurement, spec, measured, replicas)
+        # Only the history after the measurement can contradict it, or all of this revision's if another revision was measured.
         later = [window for window in of_revision if stored.is_outdated or window.time_s * 1000 >= measurement.wall_ms]
         held_per_s = 0 if runs else _held_per_s(later, goal_of(spec))
         headroom = _reconciled(stored, headroom, held_per_s, _saturated_per_s(runs))
@@ -103,9 +115,11 @@ def from_measurement(measurement: Measurement, spec: WorkloadSpec, measured: Wor
     evidence = f"One replica took {took} when it was measured with {how}."
     if is_outdated:
         evidence += f" That was revision {measurement.revision}, whose code or settings differ: {_measure_again(spec)}."
-    is_shared = measurement.limit == "shared" and not measurement.is_live  # all replicas wait in the same queue
+    # A generated test ran on an extra replica. If that hit a shared limit, its rate is the limit of all replicas together.
+    is_shared = measurement.limit == "shared" and not measurement.is_live
     is_cpu = measurement.limit in ("cpu", "cpu_limit") and measurement.cpu_us > 0
     usable_milli = min(spec.resources.cpu_limit_milli or 1000, 1000)  # One process uses at most one core.
+    # Thousandths of a core times 1,000 are microseconds of CPU per second, and `cpu_us` is the cost of one request.
     peak_per_s = usable_milli * 1000 / measurement.cpu_us if is_cpu else 0.0
     return Headroom(
         service=spec.name,
@@ -140,6 +154,7 @@ def _reconciled(stored: Headroom, estimate: Headroom, held_per_s: float, saturat
     is_near_shared_limit = stored.shared_per_s is not None and estimate.load_per_s >= NEAR_TOP * stored.shared_per_s
     is_shared = estimate.shared_per_s is not None or is_near_shared_limit
     has_limit = estimate.replica_per_s is not None and not estimate.is_lower_bound
+    # Saturation at a shared backend says nothing about one replica, so it does not contradict the measurement.
     is_too_high = 0 < saturated_per_s < CONTRADICTED_BELOW * per_s and not is_shared
     credible_per_s = per_s if stored.is_lower_bound else CONTRADICTED_ABOVE * per_s
     is_too_low = held_per_s > credible_per_s and estimate.replica_per_s is not None
@@ -154,6 +169,7 @@ def _reconciled(stored: Headroom, estimate: Headroom, held_per_s: float, saturat
         note = f"The measurement of {rate(per_s)} {why}, and is not used."
         shared_per_s = estimate.shared_per_s or (None if stored.is_outdated else stored.shared_per_s)
         return replace(estimate, evidence=f"{estimate.evidence} {note}", shared=stored.shared, shared_per_s=shared_per_s)
+    # The measurement is kept. If it has no reserve of its own, the reserve is derived from the estimated peak.
     peak_per_s = 0.0 if is_shared or not estimate.reserve_per_s else (estimate.replica_per_s or 0) + estimate.reserve_per_s
     return replace(
         stored,
@@ -168,6 +184,7 @@ def _reconciled(stored: Headroom, estimate: Headroom, held_per_s: float, saturat
 def _estimated(unknown: Headroom, spec: WorkloadSpec, windows: Sequence[Step], runs: Sequence[Sequence[Step]]) -> Headroom:
     """Return the headroom by the history alone. `unknown` has the service's name, count and load, and nothing else."""
     goal = goal_of(spec)
+    # Clean windows have known latencies, and fewer failed requests than the share FAILING.
     clean = [window for window in windows if window.served > (1 - FAILING) * window.requests and window.p50_s]
     clean.sort(key=lambda window: window.in_flight)
     if not runs and sum(window.finished for window in clean) < WINDOW_REQUESTS:
@@ -179,7 +196,8 @@ def _estimated(unknown: Headroom, spec: WorkloadSpec, windows: Sequence[Step], r
     if runs:
         peak = _saturation(spec, windows, runs)
         saturated_in_flight = min(window.in_flight for run in runs for window in run)
-        if calm.in_flight > saturated_in_flight / 2:  # a queue lengthened all known latencies
+        # Even the quietest windows had over half the requests in flight of a saturated one, so their latencies include a queue.
+        if calm.in_flight > saturated_in_flight / 2:
             calm = _without_queue(calm, peak.per_s)
     elif goal.latency_s and calm.p99_s > BUCKET_ERROR * goal.latency_s:
         late = f"Even at its lowest load, with {figure(calm.in_flight)} in flight, requests take longer than the objective allows"
@@ -216,12 +234,18 @@ def _without_queue(window: Step, peak_per_s: float) -> Step:
         one_worker_s = 1 / peak_per_s  # No request is faster, or the peak would be higher.
         alone_s = min(max(served_s, one_worker_s), window.p50_s)
     tail_ratio = min(window.p99_s / (window.p50_s or 1), TAIL_RATIO_MAX)
+    # Without the queue, the ratio of the p99 to the median is taken to be the square of the observed ratio.
     return window._replace(p50_s=alone_s, p99_s=alone_s * tail_ratio**2)
 
 
 def _is_saturated(now: Headroom, most_per_s: float, windows: Sequence[Step], runs: Sequence[Sequence[Step]]) -> bool:
-    """Return whether the present replicas are saturated, or are so at the busy load. A rare burst is not enough."""
+    """Return whether the present replicas are saturated, or are so at the busy load. A rare burst is not enough.
+
+    `most_per_s` is the peak of all replicas together. Saturation at the busy load needs that load to be near this peak, and a
+    quarter of the busy windows to be saturated.
+    """
     last_saturated = runs[-1][-1]
+    # The service was saturated in one of the last two windows, and has not gained replicas since.
     if last_saturated in windows[-2:] and last_saturated.replicas > now.replicas - SAME_COUNT:
         return True
     saturated = {window for run in runs for window in run}
@@ -238,13 +262,18 @@ def _saturated_per_s(runs: Sequence[Sequence[Step]]) -> float:
     """Return what a replica served in the saturated runs that had the fewest replicas, or 0."""
     fewest = min((run[0].replicas for run in runs), default=0)
     windows = [window for run in runs if run[0].replicas < fewest + SAME_COUNT for window in run]
-    # Without the proxy's queue, replicas work for visitors who have left, and that work is not counted.
+    # Windows are left out if many visitors gave up after their request had reached a replica, because the work for them is not
+    # counted as served. `shed` requests ended in the proxy's queue, and cost the replicas nothing.
     awaited = [window for window in windows if window.refused + window.abandoned - window.shed < FAILING * window.requests]
     return quantile((window.served / window.replicas for window in awaited), 0.5)
 
 
 def _shared_per_s(runs: Sequence[Sequence[Step]]) -> float | None:
-    """Return the total at which the service saturated, if more replicas brought less than a third of their share."""
+    """Return the total rate to which a shared backend limits the service, or None if the history shows no such limit.
+
+    The evidence is two saturated runs with different numbers of replicas, between which the responses grew by less than a third
+    of the replicas' growth.
+    """
     by_replicas = sorted(map(joined, runs), key=lambda run: run.replicas)
     if not by_replicas or not by_replicas[0].served:
         return None
@@ -261,10 +290,12 @@ def _saturation(spec: WorkloadSpec, windows: Sequence[Step], runs: Sequence[Sequ
     """Return the peak of a replica that was saturated during `runs`."""
     worst = max((window for run in runs for window in run), key=lambda window: window.in_flight)
     limit = cpu_bound(worst, spec.resources.cpu_limit_milli / 1000)
+    # Saturated replicas that use less than a quarter of a core each are waiting, as for a lock or a pool.
     if not limit and 0 < worst.cpu < worst.replicas / 4:
         limit = "waiting"
     per_s = _saturated_per_s(runs)
-    if not per_s:  # The highest rate that a replica has served must do, or else what one worker could serve.
+    # No saturated window is usable. The fallback is the highest rate that a replica has served, or that one worker could serve.
+    if not per_s:
         served = [window.served / window.replicas for window in windows]
         of_one_worker = [1 / window.p50_s for window in windows if window.p50_s and window.error_share < FAILING]
         per_s = max(*served, 0, *of_one_worker)
@@ -297,7 +328,9 @@ def _extrapolated(spec: WorkloadSpec, clean: Sequence[Step], calm: Step) -> _Pea
     if peak := _peak_by_cpu(spec, busy, calm, mean_s, has_varied=has_varied):
         return peak
     slower = busy.p50_s / calm.p50_s
-    busy_workers = per_s * mean_s
+    busy_workers = per_s * mean_s  # By Little's law, this is the mean number of a replica's workers that are busy.
+    # `doubt` is the factor by which chance may have moved a median. A slowdown beyond that shows a queue, and thus the
+    # utilisation.
     if has_varied and slower >= KNEE * busy.doubt * calm.doubt and busy_workers >= KNEE_WORKERS_MIN:
         evidence = f"At {rate(per_s)} for each replica, requests take {figure(slower)} times as long as at a low load."
         return _Peak(per_s / _load_at(slower, busy_workers, _variability(calm)), "", evidence)
@@ -318,7 +351,8 @@ def _peak_by_cpu(spec: WorkloadSpec, busy: Step, calm: Step, mean_s: float, *, h
     """Return the peak at which a replica runs out of CPU, or None if that is not its limit. `mean_s` is the mean latency."""
     per_s = busy.requests / busy.replicas
     cpu_s = busy.cpu / busy.requests  # of one request
-    if has_varied:  # what a replica uses when it is idle is no cost of a request
+    # The slope of CPU over the rate is the cost of a request without what an idle replica uses.
+    if has_varied:
         marginal_s = (busy.cpu / busy.replicas - calm.cpu / calm.replicas) / (per_s - calm.requests / calm.replicas)
         if marginal_s > 0:
             cpu_s = min(cpu_s, marginal_s)
@@ -326,6 +360,7 @@ def _peak_by_cpu(spec: WorkloadSpec, busy: Step, calm: Step, mean_s: float, *, h
     cpu_limit = spec.resources.cpu_limit_milli / 1000
     cores = min(cpu_limit or 1, 1)
     is_one_process = busy.cpu / busy.replicas <= ONE_PROCESS_CORES
+    # CPU is taken as the limit if a request computes for half of its time, or a replica has used half of its CPU.
     mostly_computes = cpu_s >= cores * mean_s / 2
     has_used_half = cpu_s * per_s >= cores / 2
     if not (cpu_s and is_one_process and (mostly_computes or has_used_half)):
@@ -340,7 +375,11 @@ def _peak_by_cpu(spec: WorkloadSpec, busy: Step, calm: Step, mean_s: float, *, h
 
 
 def _load_at(slower: float, busy_workers: float, variability: float) -> float:
-    """Return the utilisation at which a queue makes requests `slower`, by Sakasegawa's approximation (1977)."""
+    """Return the utilisation at which a queue makes requests `slower`, by Sakasegawa's approximation (1977).
+
+    `slower` is the ratio of the latency to that without a queue. The formula gives the wait from the utilisation, and is inverted
+    here by bisection over whole percents.
+    """
 
     def waiting(percent: int) -> float:
         """Return the time in the queue over the time in service, at a utilisation of `percent`."""
@@ -357,8 +396,14 @@ def _variability(calm: Step) -> float:
 
 
 def _utilisation(peak_per_s: float, calm: Step, goal: Goal) -> float:
-    """Return the share of its peak up to which a replica holds the objective."""
+    """Return the share of its peak up to which a replica holds the objective.
+
+    By Kingman's approximation, the share of requests that wait for longer than t is exp(-reserve * t / variability), where the
+    reserve is the peak less the load. This function solves that for the share of bad requests that the objective allows.
+    """
+    # If the objective names no latency, a default applies, or the time of 3 requests at the peak if that is longer.
     allowed_s = goal.latency_s or max(goal.planning_latency_s, 3 / (peak_per_s or 1))
+    # A request may wait for the time that its own work leaves, but at least for half of the allowed time.
     waiting_s = max(allowed_s - calm.p50_s, allowed_s / 2)
     bad_share_allowed = max(1 - goal.availability, 1e-6)
     reserve_per_s = -log(bad_share_allowed) * _variability(calm) / waiting_s
@@ -367,6 +412,10 @@ def _utilisation(peak_per_s: float, calm: Step, goal: Goal) -> float:
 
 
 def _within_objective(windows: Sequence[Step], goal: Goal) -> list[Step]:
+    """Return the windows in which the service met its objective.
+
+    If the objective names no latency, the p99 may reach a default, or KNEE times the p99 of the faster windows if that is more.
+    """
     allowed_s = goal.latency_s or max(goal.planning_latency_s, KNEE * quantile((window.p99_s for window in windows), 0.25))
     return [window for window in windows if window.served >= goal.availability * window.requests and window.p99_s <= allowed_s]
 

@@ -1,6 +1,11 @@
-"""Serves a service's headroom: its load when it is busy, compared with what its replicas can take.
+"""Serves a service's *headroom*: its rate of requests at busy times, compared with the rate that its replicas can take.
 
-This module reads the service's history, and estimate.py computes the result. A caller needs the right to view only that service.
+This module reads the *history*, the service's recorded metrics, and its last *measurement* (load test). `headroom_of` computes
+the result from those. The history is a list of *steps*, each with the means over one interval. Only a service with a *route* has
+a headroom, because requests are counted by the proxy that routes them.
+
+The endpoint runs in the *agent*, the process on each node that manages workloads. A caller needs the right to view only the one
+service.
 """
 
 from __future__ import annotations
@@ -24,13 +29,14 @@ from loggos.node.api import ApiError, Call, route_table, serve
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
-RECENT_SAMPLES: Final = 1_000  # a little less than the finest resolution keeps
-WEEK_S: Final = 7 * 86_400 - 3_600  # within what is kept in steps of 5 minutes
-WEEK_STEP_S: Final = 900
+RECENT_SAMPLES: Final = 1_000  # This many latest samples are read singly. The history keeps a few more at that resolution.
+# An hour less than a week, so that the query stays within what the history keeps in steps of 5 minutes.
+WEEK_S: Final = 7 * 86_400 - 3_600
+WEEK_STEP_S: Final = 900  # the length of the steps in which the earlier part of the week is read
 
 
 class HeadroomApi:
-    """Serves `routes`."""
+    """Provides the endpoint's handler in `routes`."""
 
     def __init__(self, context: Agent, history: HistoryApi) -> None:
         self._context = context
@@ -38,10 +44,12 @@ class HeadroomApi:
         self.routes: Routes = route_table(serve(SERVICE_HEADROOM, self._headroom))
 
     async def _headroom(self, call: Call, arguments: OfService) -> Headroom:
+        """Return a service's headroom. Raises ApiError if the service has no route."""
         context = self._context
         rows = find_rows(context.machine, call, arguments.name)
         if not rows.spec.routes:
             raise ApiError(f"{rows.name} has no route, so the proxy counts no requests for it: name a service with a route")
+        # A service that runs on every node has no configured number of replicas, so those that take requests are counted.
         replicas = sum(task.is_published for task in rows.live_tasks) if rows.spec.is_on_every_node else rows.workload.replicas
         steps, missing = await self._read_steps(call, rows.name)
         measurement = context.machine.measurements.get(rows.name)
@@ -52,14 +60,18 @@ class HeadroomApi:
             None, headroom_of, revision, replicas, steps, measurement, measured_spec
         )
         unready = self._unready_dependency(rows.name) if headroom.is_saturated else ""
-        if unready:  # Requests that wait for the other service look like a queue.
+        # Requests that wait for an unavailable dependency look like saturation, so the estimate is discarded.
+        if unready:
             why = f"It uses {unready}, which has no ready replica, so its requests say nothing about its capacity."
             return Headroom(service=rows.name, basis="unknown", replicas=replicas, load_per_s=headroom.load_per_s, evidence=why)
         caveats = "".join(f" The requests through node {node} are not counted: {why}." for node, why in missing.items())
         return replace(headroom, evidence=headroom.evidence + caveats)
 
     async def _read_steps(self, call: Call, name: str) -> tuple[list[Step], dict[int, str]]:
-        """Return a service's last week, which ends in single samples, and why each missing node is not included in those."""
+        """Return the steps of a service's last week, and the nodes whose recent metrics could not be read, each with the reason.
+
+        The recent steps are single samples, and the earlier ones are WEEK_STEP_S long.
+        """
         query = Query("service", (name,), METRICS, since_s=RECENT_SAMPLES * self._context.section.sample_s)
         recent = await self._history.query(call, query)
         week = await self._history.query(call, replace(query, since_s=WEEK_S, step_s=WEEK_STEP_S))

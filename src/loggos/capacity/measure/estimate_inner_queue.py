@@ -1,6 +1,8 @@
-"""Infers from latencies that requests wait at a pool or a lock inside a service. This module is pure.
+"""Infers from latencies that requests wait at a pool or a lock inside a service. This module does no I/O.
 
-A proxy limits such a service only once the wait keeps growing. It does not grow if a fixed number of visitors each wait for their
+The estimate of a service's capacity must know when the service was *saturated*: at a *ceiling* of its rate of responses. That
+usually shows as a queue in the *proxy*, the load balancer in front of the service. But the proxy holds requests back only once
+their latency keeps growing. The latency does not grow if a fixed number of visitors each wait for their
 response, as in most load tests, so the proxy's queue stays empty. Three signs remain:
 
 - `slower_than_at_first`: under a load that began at once, no request is as fast as the first ones, which found no queue (as in
@@ -12,8 +14,12 @@ response, as in most load tests, so the proxy's queue stays empty. Three signs r
 
 A dependency that slows down lengthens the requests too. But the rate then follows the visitors, and not a ceiling.
 
-A *step* is one row of the history, a *window* joins steps until it has enough requests, and a *run* is a stretch of consecutive
+A *step* is one row of metrics, a *window* joins steps until it has enough requests, and a *run* is a stretch of consecutive
 windows (estimate_steps.py).
+
+In a `Step`, `requests` and `served` are rates per second, `fastest_s` is the lowest latency, and `in_flight` is the mean number
+of unfinished requests. With fewer than WAITING_MIN in flight, hardly any request can be waiting. A *worker* handles one request
+at a time.
 """
 
 from __future__ import annotations
@@ -26,25 +32,31 @@ from typing import Final
 
 from loggos.capacity.measure.estimate_steps import FAILING, WAITING_MIN, Step, joined, quantile, runs_of
 
-STEADY: Final = 0.01  # the share by which a constant number of visitors, or a ceiling, seems to vary
+STEADY: Final = 0.01  # A constant number of visitors, or a rate at its ceiling, varies by less than this share.
 
 SLOWER: Final = 1.7  # the factor by which a queue must lengthen the fastest requests
-FAIR_SPREAD: Final = 5  # the most that the median exceeds the fastest latency, if all requests pass through one fair queue
-FIRST_BUSY_MIN: Final = 0.2  # the workers that the first requests' latency would keep busy at the later rate, by Little's law
-FOLLOWING_WINDOWS: Final = 4  # the fewest that can show a correlation
+FAIR_SPREAD: Final = 5  # If all requests pass through one fair queue, the median is at most this many times the fastest latency.
+# A fast first request counts only if requests like it would keep this many workers busy at the later rate (by Little's law).
+FIRST_BUSY_MIN: Final = 0.2
+# The rate *follows* the visitors if it correlates with the requests in flight by more than FOLLOWING_CORRELATION, over at least
+# FOLLOWING_WINDOWS, with a slope between the two bounds. Rate and requests are divided by their means, so the slope is 1
+# without a ceiling.
+FOLLOWING_WINDOWS: Final = 4
 FOLLOWING_CORRELATION: Final = 0.4
-FOLLOWING_SLOPE_MIN: Final = 0.25  # of the rate over the requests in flight, both relative; it is 1 without a ceiling
+FOLLOWING_SLOPE_MIN: Final = 0.25
 FOLLOWING_SLOPE_MAX: Final = 2
 
-PACED_WINDOWS_MIN: Final = 4  # the fewest that show a pace
-PACED_WINDOWS_MAX: Final = 24  # the most over which it must hold
-PACED_SLOWER: Final = 2.7  # the mean latency over a usual window's fastest; twice that suffices in two windows
-PACE_DRIFT: Final = STEADY / 4  # of all responses, by which they may run ahead of an even pace
-WORK_SHARE: Final = 0.8  # of the fastest latency, which a worker takes at least; the rest is overhead and rounding
+PACED_WINDOWS_MIN: Final = 4  # the fewest windows that can show an even pace
+PACED_WINDOWS_MAX: Final = 24  # Only this many of the latest windows are examined.
+# Requests have waited if their mean latency is this many times the fastest latency of a typical window, or twice as many times
+# the second lowest of the windows' fastest latencies.
+PACED_SLOWER: Final = 2.7
+PACE_DRIFT: Final = STEADY / 4  # The responses may deviate from an even pace by this share of their total.
+WORK_SHARE: Final = 0.8  # A worker is busy for at least this share of the fastest latency. The rest is overhead and rounding.
 
-ALIKE_WINDOWS: Final = 3
-ALIKE_RATE: Final = 0.15  # the share by which the rate of the same visitors may differ
-ALIKE_IN_FLIGHT: Final = 0.05  # the same for their requests in flight
+ALIKE_WINDOWS: Final = 3  # the number of latest windows that the caller compares with an earlier saturation
+ALIKE_RATE: Final = 0.15  # Two loads are alike if their rates differ by at most this share.
+ALIKE_IN_FLIGHT: Final = 0.05  # Their requests in flight may differ by at most this share.
 
 
 def slower_than_at_first(steps: Sequence[Step], windows: Sequence[Step]) -> Iterator[Step]:
@@ -77,6 +89,7 @@ def _follows_visitors(run: Sequence[Step]) -> bool:
     if len(run) < FOLLOWING_WINDOWS:
         return False
     whole = joined(run)
+    # If half of the requests or more fail, the rate of responses shows nothing.
     if whole.served <= whole.requests / 2:
         return False
     in_flight = [window.in_flight / whole.in_flight for window in run]
@@ -106,18 +119,23 @@ def evenly_paced(windows: Sequence[Step]) -> Sequence[Step]:
     unqueued = sorted(whole.served * window.fastest_s for window in last_run)
     busy = unqueued[1]  # the second lowest, because one fast request may be chance
     have_waited = whole.in_flight >= PACED_SLOWER * min(2 * busy, quantile(unqueued, 0.5))
+    # Workers that are never idle make `busy` a whole number, or slightly more because of overhead.
     workers = floor(busy * (1 + STEADY))
     is_whole_number = workers >= max(WORK_SHARE * busy, 1)
     if not is_whole_number or not have_waited:
         return ()
     # The responses by which the service is ahead of an even pace, after each window.
     ahead = [0.0, *accumulate((window.served - whole.served) * window.seconds for window in run)]
+    # Each worker may be up to one response ahead at the end of a window, and one more response is tolerated.
     is_even = max(ahead) - min(ahead) <= workers + 1 + PACE_DRIFT * whole.finished
     return run if is_even else ()
 
 
 def are_alike(windows: Sequence[Step], other: Step) -> bool:
-    """Return whether a load stayed at that of `other`, which bursts do not."""
+    """Return whether `windows` have the rate and replicas of the load `other`, and each has as many requests in flight.
+
+    A series of bursts does not pass, because its requests in flight vary from window to window.
+    """
     is_steady = all(isclose(window.in_flight, other.in_flight, rel_tol=ALIKE_IN_FLIGHT) for window in windows)
     whole = joined(windows or [other])
     is_same_rate = isclose(whole.requests, other.requests, rel_tol=ALIKE_RATE) and round(whole.replicas - other.replicas) == 0
