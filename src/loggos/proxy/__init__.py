@@ -1,21 +1,26 @@
 """A reverse proxy for HTTP and TCP that routes by host, path or port, and balances with any policy. `loggos proxy` runs it.
 
+A *replica* is one running copy of a service, to which the proxy forwards requests. A *revision* is one version of a service, and
+an *asset* is a static file such as a script. The *agent* is the node's process that manages services, and an *objective* is a
+service's target for errors and latency. A *head* is the first line of an HTTP message with its header fields. An *exchange* is
+one request with its response. It passes four stages: route, admit, send and respond.
+
     server.py       `Proxy`: the listener, the connection limit, the one timer, and the graceful stop
     downstream.py   a client's connection, which takes one request at a time
     http2/          a client's connection of HTTP/2, and its streams
-    tls.py          a client's TLS, and the choice between the two versions
-    client.py       what both versions have in common
+    tls.py          a client's TLS, and the choice between HTTP/1.1 and HTTP/2
+    client.py       what HTTP/1.1 and HTTP/2 have in common
     reception.py    the stage *route*: answers a request, or gives it a service and an exchange
-    exchange.py     one request through the stages, with its body and its accounts
+    exchange.py     one request through the stages, with its body and its metrics
     admit.py        the stage *admit*: holds a request until a replica can work on it
-    admission/      the limits and the queue behind that, without I/O; pings.py measures a replica for them
+    admission/      the concurrency limits and the queue for that stage, without I/O; pings.py measures a replica for them
     sending.py      the stage *send*: the choice of a replica, attempts and retries
     responding.py   the stage *respond*: a response's way to the client
     backlog.py      what a slow client has yet to take of a response, in memory and on disk
-    repeats.py      keeps a request that may have crashed a replica from the last one
+    repeats.py      keeps a request that may have crashed a replica away from the last healthy replica
     uploads.py      an exchange whose body is buffered first
     probes.py       an exchange for the agent's probe, which is not counted
-    spool.py        the disk space for those bodies, and for copies of assets
+    spool.py        the disk space for buffered uploads, and for copies of assets
     compression.py  which responses are compressed; encoders.py has gzip and zstd, and entity_tags.py their ETags
     tcp.py          the listeners and relays of TCP routes
     upstream.py     a replica and its connections, and its ejection when it cannot be reached
@@ -27,7 +32,7 @@
     rollout.py      keeps visitors and assets with their revision while several serve
     asset_copies.py keeps the hashed assets of revisions whose replicas have gone
     references.py   finds the assets that a page, script or style sheet names, without I/O
-    shift.py        sends more requests to one replica during a measurement
+    shift.py        sends more requests to one replica while its capacity is measured
     meter.py        counts a service's requests, and those that miss its objective
     paths.py        matches a path with the routes of its host, without I/O
     forwarding.py   reads the fields of trusted balancers, without I/O

@@ -1,11 +1,15 @@
-"""The stage *admit*: a request waits here until a replica can work on it. admission/ decides, and this file acts.
+"""The reverse proxy's stage *admit*: a request waits here until a replica can work on it.
 
-Only a visitor's first attempt waits. A retry has had its turn, and is counted at its replica without waiting. TCP connections,
-the agent's probes and requests to buckets are not counted at all.
+A *replica* is one running copy of a service, to which the proxy forwards requests. An *exchange* is one request with its
+response. The classes of admission/ make the decisions without I/O. This module connects them to exchanges, timers and sockets.
 
-A request needs a *place* within two limits. Each replica's own limit follows from *pings*, which are empty connections that
-measure the wait for a worker. The service's `Gate` has the queue, and limits that follow from latencies. In the queue, a request
-waits in a *lane*, which names its *page* (the first segment of its path) and the replicas that it may go to.
+A request needs a *place*, which is free capacity, within two limits. Each replica's own limit follows from *pings*, which are
+empty connections that measure the wait for a worker. The service's `Gate` has the queue, and limits that follow from latencies.
+In the queue, a request waits in a *lane*, which names its *page* (the first segment of its path) and the replicas that it may go
+to. A page is *quick* if all its responses come at once, and the gate's limits then ignore it.
+
+Only a request's first attempt waits. A retry has had its turn, and is counted at its replica without waiting. TCP connections,
+monitoring probes and requests to S3 buckets are not counted at all.
 """
 
 from __future__ import annotations
@@ -29,13 +33,17 @@ if TYPE_CHECKING:
     from loggos.proxy.settings import Settings
     from loggos.proxy.upstream import Upstream
 
-TICK_S: Final = 0.05
+TICK_S: Final = 0.05  # how often the gate is updated while requests wait or a limit is in force
 RETRY_AFTER: Final = b"Retry-After: 5\r\n"
 OVERLOADED: Final = "the service has more requests than its replicas can serve: try again in a few seconds"
 
 
 class Admission:
-    """The queue and the limits of one service. `concurrency` is as in its listing."""
+    """The queue and the limits of one service.
+
+    `concurrency` is the configured number of requests that a replica gets at once. With 0 the limits are measured, and with
+    NO_CONCURRENCY_LIMIT no request waits.
+    """
 
     def __init__(self, service: Service, settings: Settings) -> None:
         # Half of the connections stay free for other services, and for the clients that the queue serves first.
@@ -44,16 +52,16 @@ class Admission:
         self.is_on = True
         self._service = service
         self._timer: asyncio.TimerHandle | None = None
-        self._is_scheduled = False  # a place may be free for a waiting request
+        self._is_scheduled = False  # whether a call of `_dispatch` is pending
         self._replica_count = 0
 
     def configure(self, concurrency: int) -> None:
-        """Take up the service's setting. `update` must follow."""
+        """Store the service's setting. The caller must then call `update`, which applies it."""
         self.concurrency = concurrency
         self.is_on = concurrency != NO_CONCURRENCY_LIMIT
 
     def update(self) -> None:
-        """Take up a change of the service's replicas or of `concurrency`."""
+        """Adapt the limits to a change of the service's replicas or of `concurrency`."""
         replicas = self._service.replicas.values()
         # A replica that has just been added starts from the limit of one that has been measured.
         known = next((replica.limit for replica in replicas if replica.limit.closes_pings), None)
@@ -90,12 +98,12 @@ class Admission:
         self._schedule()
 
     def _is_measured(self, replica: Upstream, now_s: float) -> bool:
-        """Return whether a measurement loads the replica on purpose. It has a limit of its own."""
+        """Return whether a capacity measurement loads the replica on purpose. A measurement enforces a limit of its own."""
         balancer = self._service.balancer
         return isinstance(balancer, Shifter) and balancer.steers_to(replica.address, now_s)
 
     def is_full(self, replica: Upstream) -> bool:
-        """Return whether requests wait which a replica could serve, but cannot take."""
+        """Return whether a waiting request could go to this replica, but a limit holds the request back."""
         lanes = [lane for lane in self.gate.queue.lanes if not lane.replicas or replica.address in lane.replicas]
         return any(replica.limit.is_full or not self.gate.is_open(lane.page) for lane in lanes)
 
@@ -112,7 +120,10 @@ class Admission:
             self._service.meter.dequeued(now_s, waited_s)
 
     def hand_over(self) -> None:
-        """Send all waiting requests to the last replicas, which are about to drain. In an overload they could not serve them."""
+        """Send all waiting requests at once, because the service's last replicas are about to stop taking requests.
+
+        In an overload, during which the queue serves the newest first, nothing is sent: the replicas could not serve them all.
+        """
         if not self.gate.overload.serves_newest:
             for exchange in list(self.gate.queue.entries):
                 self.gate.leave(exchange, 0, monotonic())
@@ -139,12 +150,16 @@ class Admission:
         self._keep_ticking()
 
     def _release(self, exchange: Exchange, avoided: tuple[str, ...]) -> None:
+        """Send a request that has left the queue to a replica other than the `avoided` addresses."""
         now_s = monotonic()
         self._service.meter.dequeued(now_s, now_s - exchange.sender.queued_s)
         exchange.sender.continue_after_queue(now_s, avoided)
 
     def _candidates(self, addresses: tuple[str, ...]) -> list[Upstream]:
-        """Return the replicas for a lane: its own while any of them can be reached, or else all."""
+        """Return the reachable replicas among a lane's `addresses`, or all reachable replicas if there is none among them.
+
+        A replica is ejected while the proxy cannot connect to it. If all are ejected, all count as reachable.
+        """
         usable = [self._service.replicas[address] for address in self._service.usable]
         reachable = [each for each in usable if not each.is_ejected] or usable
         return [each for each in reachable if each.address in addresses] or reachable
@@ -170,11 +185,13 @@ class Admission:
         """Count an attempt of an admitted request."""
         if replica.limit.sent(exchange, now_s):
             self._ping_if_due(replica, now_s)
-        if not page.is_quick and exchange.body is None:  # the latency of an upload depends on its client
+        # The gate does not count an upload, whose latency depends on its client.
+        if not page.is_quick and exchange.body is None:
             self.gate.sent(exchange, page, now_s)
 
     def answered_slowly(self, exchange: Exchange, replica: Upstream, page: Page, now_s: float) -> None:
-        """Note the head of a response for which the gate's `answered_quickly` has returned False."""
+        """Note that a response has begun which is slow, or belongs to a page that is not quick, and reuse its place at the gate.
+        """
         latency_s = now_s - exchange.sender.attempt_s
         self.gate.answered(exchange, page, latency_s, now_s, replica.limit.explains(latency_s, now_s))
         self._schedule()
@@ -185,7 +202,10 @@ class Admission:
         self._schedule()
 
     def download_buffered(self, exchange: Exchange, now_s: float) -> None:
-        """Note that a replica has ended a response that is far ahead of its client."""
+        """Note that a replica has finished a large response, which the proxy buffers for a slow client.
+
+        If requests are waiting, the page then goes last in the queue for a moment, and the replica's limit grows only cautiously.
+        """
         sender = exchange.sender
         if self.gate.queue.entries and sender.page is not None and sender.replica is not None:
             sender.page.downloaded_s = now_s
@@ -214,7 +234,7 @@ class Admission:
         try:
             delay_s = await ping_delay_s(replica.address)
         except OSError:
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(PAUSE_S)  # The failed ping stays open meanwhile, which delays the next ping.
         else:
             replica.limit.ping_returned(ping, monotonic(), delay_s, is_overloaded=self.gate.overload.serves_newest)
 

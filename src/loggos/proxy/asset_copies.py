@@ -1,10 +1,15 @@
-"""Keeps copies of the hashed assets of an application's revisions, for pages that outlast their replicas.
+"""Lets the reverse proxy keep copies of the hashed assets of a service's revisions, for pages that outlast their replicas.
+
+A *revision* is one version of a service, and a *replica* is one running copy of a revision. *Code* means scripts and style
+sheets. The copies are stored in a *spool*, which is disk space in blocks of BLOCK_BYTES. A *head* is the first line of an HTTP
+message with its header fields.
 
 An *asset* is a static file such as a script, and it is *hashed* if its name has a hash of its content. A page that is open in a
 browser may request one long after a release has replaced the replicas that had it. The reasons are in docs/decisions/releases.md.
 
 - No response to a visitor is kept. The proxy requests each file itself, without cookies or credentials, so all copies are public.
-- It copies what the front page leads to, and what visitors have requested, and only once a service has had two recent revisions.
+- The proxy copies the files that the front page names, directly or through code, and the files that visitors have requested.
+  Copying begins only once a service has two recent revisions, so a service that is never updated costs nothing.
 - A copy is served only in place of a response that shows the file to be missing, and only for the host that it was made for.
 - The *listing*, in which the node's agent describes a service, names the revisions to keep by their `asset_keys`. So the agent
   decides when copies expire or are withdrawn, and no timer is needed.
@@ -37,24 +42,29 @@ if TYPE_CHECKING:
 log = logging.getLogger("loggos.proxy")
 
 # The limits for one revision.
-NAMES_MAX: Final = 4_000
-REQUESTED_MAX: Final = 1_000  # of those names, that come from visitors
+NAMES_MAX: Final = 4_000  # the files that are known
+REQUESTED_MAX: Final = 1_000  # the files among them that are known from visitors' requests
 REVISION_BYTES_MAX: Final = 128 << 20
-FAILURES_MAX: Final = 3  # after which the rest waits for the next occasion
+FAILURES_MAX: Final = 3  # After this many failed fetches, copying pauses until a further file or revision appears.
 
 FILE_BYTES_MAX: Final = 16 << 20
-FETCHES_MAX: Final = 4  # at a time, since each holds its file in memory
-FETCH_S: Final = 10.0
+FETCHES_MAX: Final = 4  # concurrent fetches, each of which holds its file in memory
+FETCH_S: Final = 10.0  # the timeout of one fetch
 REDIRECTS_MAX: Final = 3
-HOSTS_MAX: Final = 4  # of a wildcard, whose front pages are requested
-_OUTSIDER: Final = b"192.0.2.1"  # for X-Forwarded-For: a list of allowed clients has no address of RFC 5737
+HOSTS_MAX: Final = 4  # For a route with a wildcard, the front pages of at most this many hosts are requested.
+# The client address that fetches claim in X-Forwarded-For. It is reserved for documentation (RFC 5737), so no application's
+# allowlist has it, and a fetch gets only what any outsider would get.
+_OUTSIDER: Final = b"192.0.2.1"
 _REQUEST: Final = "GET {1} HTTP/1.1\r\nHost: {0}\r\nAccept: */*\r\nAccept-Encoding: identity\r\nUser-Agent: loggos-assets\r\n\r\n"
+# Captures the path in a redirect's Location field.
 _LOCATION: Final = re.compile(rb"^location: (?:https?://[^/\r]*)?(/[\w./~%-]*)", re.IGNORECASE | re.MULTILINE)
-# Matches the fields of a response that must not be given to every visitor.
+# Matches the fields of a response that must not be given to every visitor: it is private, is compressed, or varies by other
+# request fields than Accept-Encoding and Origin.
 _NOT_SHARED: Final = re.compile(
     rb"^(?:cache-control:.*(?:private|no-store)|content-encoding:|vary:(?!(?:[ \t,]|accept-encoding|origin)*\r))",
     re.IGNORECASE | re.MULTILINE,
 )
+# The fields that are removed from a response before it is stored.
 _DROPPED: Final = (b"set-cookie:", b"content-length:", b"accept-ranges:", b"date:", b"age:")
 
 
@@ -68,7 +78,7 @@ class Name(NamedTuple):
 class Copy(NamedTuple):
     """A whole response of `size_bytes`, of which `head_bytes` are its head without the empty line."""
 
-    blocks: list[int]  # of the spool; empty once it has been dropped
+    blocks: list[int]  # the numbers of the spool's blocks; empty once the copy has been dropped
     head_bytes: int
     size_bytes: int
 
@@ -104,7 +114,10 @@ class AssetCopies:
         return (each for revisions in self.by_service.values() for each in revisions.values())
 
     def take_response(self, service: str, request: Request, response: Response, address: str) -> Copy | None:
-        """Note an asset that the replica at `address` has. If it lacks one, return the copy to send instead, if any."""
+        """Examine the response of the replica at `address`, and return a copy to send instead if the replica lacks the asset.
+
+        Otherwise return None. An asset that the replica has served is noted for copying.
+        """
         path = _hashed_path(request.target[:PATH_BYTES_MAX])
         if not path or request.method not in (b"GET", b"HEAD") or request.body is not None:
             return None
@@ -113,15 +126,19 @@ class AssetCopies:
         for revision in self.by_service.get(service, {}).values():
             if address not in revision.addresses:
                 copy = copy or revision.copies.get(name)
-            elif name in revision.copies:  # if the replica lacks it, it has been deleted on purpose
+            elif name in revision.copies:  # If the replica's own revision had the file, it has been deleted on purpose.
                 return None
             elif response.status in (200, 206, 304):
                 revision.note(name, response)
+        # A copy never replaces a 401 or 403, with which the application may be denying access on purpose.
         is_missing = copy is not None and response.status not in (401, 403) and shows_absence(response, path)
         return copy if is_missing else None
 
     def pieces(self, copy: Copy, more_lines: bytes, *, has_body: bool) -> Iterator[tuple[bytes, bytes]]:
-        """Yield a response with further fields, for `Client.write`. Raises OSError, also if the copy is dropped meanwhile."""
+        """Yield a copy as pairs of head and body bytes, with `more_lines` added to the head. Only the first pair has a head.
+
+        Raises OSError, also if the copy is dropped meanwhile.
+        """
         size_bytes = copy.size_bytes if has_body else copy.head_bytes
         for start in range(0, size_bytes, BLOCK_BYTES):
             if not copy.blocks:
@@ -157,30 +174,34 @@ class AssetCopies:
 
 
 class RevisionCopies:
-    """One revision's copies, and the task that makes them.
+    """One revision's copies, and the task that fetches them.
 
-    Only the top folders with hashed scripts or style sheets, or with files that those name, count. Others may hold uploads,
-    which must not return after a user has deleted them.
+    A file is copied only from a *build folder*: a top folder (such as /static/) with hashed code, or with a hashed file that code
+    names. Other folders may hold uploads, which must not reappear after a user has deleted them.
     """
 
     def __init__(self, owner: AssetCopies, service: str) -> None:
         self.service = service
         self.copies: dict[Name, Copy] = {}
-        self.addresses: list[str] = []
-        self.served_s = 0.0
-        self.held_until_s = 0.0
+        self.addresses: list[str] = []  # the revision's replicas from which files can be fetched
+        self.served_s = 0.0  # when the revision last had a replica
+        self.held_until_s = 0.0  # Until this time the replicas must not be stopped, because copying is under way.
         self._owner = owner
-        self._keys: tuple[str, ...] = ()  # of the listing for which the front pages were last requested
-        self._folders: set[Name] = set()
-        self._known: set[Name] = set()
+        self._keys: tuple[str, ...] = ()  # the service's `asset_keys` when the front pages were last requested
+        self._folders: set[Name] = set()  # the build folders
+        self._known: set[Name] = set()  # all files that have ever been queued
         self._waiting_first: list[Name] = []  # pages and code, which lead to further files
         self._waiting_last: list[Name] = []  # other files, and those whose request has failed
-        self._requested = 0
+        self._requested = 0  # how many of the known files came from visitors' requests
         self._fetched_bytes = 0
         self._task: asyncio.Task[None] | None = None
 
     def update(self, listing: ServiceListing, key: str) -> None:
-        """Take up the replicas, and request the front pages once for each change of the service's revisions."""
+        """Update the revision's replicas, and request the front pages once for each change of the service's revisions.
+
+        A replica is *silent* if its node does not respond, *published* if it takes requests, and *draining* if it is about to
+        stop.
+        """
         replicas = [each for each in listing.replicas if each.asset_key == key and not each.is_silent]
         self.addresses = [
             each.address for each in replicas if each.is_published or (each.is_draining and each.address in self.addresses)
@@ -199,7 +220,7 @@ class RevisionCopies:
         """Queue the front page of each HTTP route. For a wildcard, these are the pages of hosts that visitors have used."""
         visited_hosts = sorted({name.host for name in self._known})[:HOSTS_MAX]
         for route in map(split_route, listing.routes):
-            if route.port:
+            if route.port:  # A route with a port is for TCP.
                 continue
             for host in visited_hosts if route.is_wildcard else [route.host]:
                 page = Name(host, f"{route.path}/")
@@ -207,7 +228,7 @@ class RevisionCopies:
                     self._waiting_first.append(page)
 
     def note(self, name: Name, response: Response) -> None:
-        """Copy a file that a visitor has received. Before a release, only remember its name."""
+        """Queue a file that a visitor has received. While the service has only one revision, the file just stays queued."""
         is_new = name not in self._known and self._requested < REQUESTED_MAX and self._is_wanted(name)
         if is_new and not shows_absence(response, name.path):
             self._requested += 1
@@ -222,7 +243,8 @@ class RevisionCopies:
         return bool(self._waiting_first or self._waiting_last)
 
     def _add(self, name: Name, *, is_from_code: bool) -> None:
-        """Queue a file, unless it is known. If it is code or was named by code, its top folder counts from now on."""
+        """Queue a file, unless it is known. If it is hashed, and is code or was named by code, its top folder is a build folder.
+        """
         if len(self._known) >= NAMES_MAX:
             return
         if is_from_code and is_hashed(name.path):
@@ -235,6 +257,7 @@ class RevisionCopies:
                 log.warning("a release of %r names %d assets or more: keeping no further ones", self.service, NAMES_MAX)
 
     def _start(self) -> None:
+        """Start the task that copies the queued files, unless it runs already or the service has only one revision."""
         if self._task is None and len(self._keys) > 1 and self._has_waiting:
             self.held_until_s = monotonic() + self._owner.settings.asset_hold_s
             self._task = self._owner.spawn(self._copy_waiting())
@@ -251,6 +274,7 @@ class RevisionCopies:
         self._requested = self._fetched_bytes = 0
 
     async def _copy_waiting(self) -> None:
+        """Fetch the queued files until none is left, or FAILURES_MAX fetches have failed. A failed file is queued again."""
         failures = 0
         while self._has_waiting and failures < FAILURES_MAX:
             waiting = self._waiting_first or self._waiting_last
@@ -303,7 +327,7 @@ class RevisionCopies:
             await asyncio.sleep(0)
 
     async def _fetch(self, host: str, path: str) -> tuple[Response, bytes]:
-        """Return a replica's whole response. The balancer and the counters never learn of it."""
+        """Return a replica's response and its body. The request bypasses the load balancer and the service's metrics."""
         if not self.addresses:
             raise OSError("the release has no replica left")
         address = self.addresses.pop(0)
@@ -323,6 +347,7 @@ class RevisionCopies:
                 writer.close()
 
     async def _read_body(self, response: Response, reader: asyncio.StreamReader) -> bytes:
+        """Return a response's body. Raises _TooLargeError at a size limit, and EOFError if the body is incomplete."""
         body = response.body
         content = bytearray()
         while not body.is_done:
@@ -346,6 +371,7 @@ class _TooLargeError(Exception):
 
 @lru_cache(256)
 def _hashed_path(target: bytes) -> str:
+    """Return the path of a request's target if it may name a hashed asset and is not too long, or else ""."""
     path = target.partition(b"?")[0].decode("latin-1")
     return path if len(path) < PATH_BYTES_MAX and may_be_hashed(path) else ""
 

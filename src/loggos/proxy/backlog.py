@@ -1,4 +1,6 @@
-"""The part of a response that its replica has sent and its client has not taken yet, so that a slow client occupies no worker.
+"""Buffers responses in the reverse proxy, so that a slow client does not occupy a worker of the replica (the backend server).
+
+A *backlog* is the part of a response that the replica has sent and the client has not taken yet.
 
 A backlog is a queue of bytes. Its older part may be in a file of its own, and its newer part is in memory. It uses the file once
 it has `MEMORY_BYTES_MAX`, or all backlogs together have half of their memory. When there is space in neither, it is *full*, and
@@ -7,7 +9,7 @@ the replica is read only as fast as the client reads.
 A fast client frees its replica soon anyway, and the file would triple the cost of its download. So each piece that a client takes
 postpones the use of the file by the time that it would take at `FAST_BYTES_PER_S`.
 
-The file has no name. Space that has been read is written again, so the replica of a response above its bound keeps sending.
+The file has no name. Space that has been read is reused, so a response that exceeds the file's size limit can pass through it.
 One thread does all the I/O, in order, because the kernel makes a writer wait when its cgroup's page cache is full.
 """
 
@@ -32,16 +34,17 @@ from loggos.proxy.settings import Settings
 
 log = logging.getLogger("loggos.proxy")
 
-PIECE_BYTES: Final = 128 << 10  # that a client is given at once
-READ_BYTES: Final = 256 << 10  # the most that arrives from a replica at once, by which each backlog may exceed a bound on memory
-MEMORY_BYTES_MAX: Final = 1 << 20  # of one backlog
-MEMORY_SHARE: Final = 1 / 8  # of the clients' memory, for all backlogs
-FILE_SHARE: Final = 1 / 8  # of the disk space for responses, for one backlog
-FREE_SHARE: Final = 1 / 10  # of the file system, which is left to its other users, besides the space for uploads
-FREE_BYTES_MAX: Final = 4 << 30  # since a tenth of a large disk is more than they need
+PIECE_BYTES: Final = 128 << 10  # the most that a client is given at once
+# The most that arrives from a replica at once. Each backlog may exceed a memory limit by this much.
+READ_BYTES: Final = 256 << 10
+MEMORY_BYTES_MAX: Final = 1 << 20  # the memory limit of one backlog
+MEMORY_SHARE: Final = 1 / 8  # All backlogs together may use this share of the proxy's memory for clients.
+FILE_SHARE: Final = 1 / 8  # One backlog may use this share of the disk space for responses.
+FREE_SHARE: Final = 1 / 10  # This share of the file system stays free for other programs, besides the space for uploads.
+FREE_BYTES_MAX: Final = 4 << 30  # the cap on that free space, since a tenth of a large disk is more than other programs need
 FAST_BYTES_PER_S: Final = 50e6
-POSTPONED_S_MAX: Final = 0.05  # for which a fast client may pause
-WARNING_S: Final = 60.0  # between two messages in the log
+POSTPONED_S_MAX: Final = 0.05  # A fast client may pause for this long before its backlog uses the file.
+WARNING_S: Final = 60.0  # the least time between two warnings in the log
 
 
 def _is_on_disk(directory: str) -> bool:
@@ -52,7 +55,7 @@ def _is_on_disk(directory: str) -> bool:
 
 @dataclass(slots=True)
 class Machine:
-    """What backlogs use of the machine, and what they leave to others."""
+    """The clock, the file operations and two limits that backlogs use, gathered here so that tests can replace them."""
 
     now_s: Callable[[], float] = monotonic
     write: Callable[[int, bytearray, int], int] = os.pwrite
@@ -73,7 +76,7 @@ class Backlogs:
         self.memory_bytes_max = int(settings.memory_bytes_max * MEMORY_SHARE)
         self.disk_bytes = 0
         self.files = 0
-        self.waiting: dict[Backlog, None] = {}  # the full ones, in the order of their turns
+        self.waiting: dict[Backlog, None] = {}  # the full backlogs, in the order in which they are woken
         self.machine = Machine()
         self.directory = settings.spool_directory
         self.is_on_disk: bool | None = None  # unknown until the directory is needed
@@ -111,6 +114,7 @@ class Backlogs:
             return f"{error}: set $TMPDIR to a directory that the proxy can write to"
         if not self.is_on_disk:  # its files would count as the proxy's memory, and could not be evicted
             return f"{directory} is in memory: set $TMPDIR to a directory on a disk"
+        # The disk must keep space for other programs, and for the part of the uploads' quota that is unused at present.
         spared_bytes = min(volume.f_blocks * volume.f_frsize * FREE_SHARE, self.machine.free_bytes_max)
         spared_bytes += self._settings.spool_bytes_max - self._upload_bytes()
         if volume.f_bavail * volume.f_frsize - size_bytes < spared_bytes:
@@ -124,7 +128,7 @@ class Backlogs:
             log.warning("slow clients occupy replicas, because their responses cannot be buffered: %s", reason)
 
     def wake(self, count: int) -> None:
-        """Give a turn to as many full backlogs."""
+        """Let the first `count` full backlogs try again to read from their replicas."""
         for backlog in list(islice(self.waiting, count)):
             self.waiting.pop(backlog, None)
             backlog.proceed()
@@ -157,6 +161,7 @@ class _Ranges:
         self._ranges.append((offset, size_bytes))
 
     def take(self, bytes_max: int) -> tuple[int, int]:
+        """Remove up to `bytes_max` from the start of the first range, and return the offset and the size of the removed part."""
         offset, size_bytes = self._ranges.popleft()
         if size_bytes > bytes_max:
             self._ranges.appendleft((offset + bytes_max, size_bytes - bytes_max))
@@ -172,8 +177,8 @@ class _File:
     def __init__(self, directory: str | None, machine: Machine) -> None:
         self._machine = machine
         self.size_bytes = 0
-        self.unread = _Ranges()
-        self.free = _Ranges()
+        self.unread = _Ranges()  # the ranges that the client has yet to get, the oldest first
+        self.free = _Ranges()  # the ranges that have been read, and can be overwritten
         self._directory = directory
         self._file: IO[bytes] | None = None
 
@@ -204,10 +209,10 @@ class Backlog:
         self._shared = shared
         self._proceed: Callable[[], None] | None = proceed  # None once it is closed
         self._file: _File | None = None
-        self._newest = bytearray()  # these follow the file's bytes, and those that are being written to it
+        self._newest = bytearray()  # the bytes in memory, which follow all bytes that are in the file or being written to it
         self._is_writing = False
         self._has_write_failed = False
-        self._reading: asyncio.Future[bytes] | None = None  # the oldest bytes
+        self._reading: asyncio.Future[bytes] | None = None  # the pending read of the oldest bytes from the file
         self._postponed_until_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
@@ -230,7 +235,7 @@ class Backlog:
         self.store()
 
     def ask_for_space(self) -> bool:
-        """Return whether further bytes should be added. If not, the backlog waits for a turn."""
+        """Return whether there is memory for further bytes. If not, the backlog joins those that wait to be woken."""
         shared = self._shared
         if self.memory_bytes < MEMORY_BYTES_MAX and shared.memory_bytes < shared.memory_bytes_max:
             shared.waiting.pop(self, None)
@@ -272,8 +277,9 @@ class Backlog:
         self.store()
 
     def _written(self, offset: int, data: bytearray, writing: asyncio.Future[None]) -> None:
+        """Finish a write to the file. After a failure, the bytes return to memory, and the file is not written to again."""
         error = writing.exception()
-        if self._file is None:  # it was closed
+        if self._file is None:  # The backlog was closed during the write.
             return
         self._is_writing = False
         if error is None:
@@ -290,7 +296,11 @@ class Backlog:
     # --- to the client ----------------------------------------------------------------------------------------------------------
 
     def take(self) -> bytes:
-        """Remove and return the oldest bytes, or return b"" if there are none or the thread has them. Raises OSError."""
+        """Remove and return the oldest bytes. Raises OSError.
+
+        Return b"" if there are none, or if the I/O thread is still reading or writing them. `proceed` is called when it has
+        finished.
+        """
         if self._reading is not None:
             if not self._reading.done():
                 return b""
@@ -322,7 +332,7 @@ class Backlog:
         self._count_memory(size_bytes)
         self._reading = asyncio.get_running_loop().run_in_executor(self._shared.thread, file.read, offset, size_bytes)
         self._reading.add_done_callback(lambda _: self.proceed())
-        file.free.add(offset, size_bytes)  # the thread reads it before any later write
+        file.free.add(offset, size_bytes)  # This is safe, because the thread does this read before any later write.
         self.store()
 
     def _close_file(self) -> None:

@@ -1,8 +1,10 @@
-"""The client's side of an exchange, in either version of HTTP: a connection of HTTP/1.1, or a stream of HTTP/2.
+"""`Client`, the base class of the reverse proxy's side towards a client: a connection of HTTP/1.1, or a stream of HTTP/2.
 
-Everything that decides about a request is in reception.py or the exchange, so the versions cannot differ in it. Subclasses
-only frame messages. An *exchange* is one request with its response, and a *head* is a message's first line with its header
-fields. Inside the proxy, a head always has the syntax of HTTP/1.1.
+Subclasses only frame messages. All decisions about a request are made elsewhere, so the two versions cannot differ in them.
+
+An *exchange* is one request with its response. A *head* is the first line of an HTTP message with its header fields. Inside the
+proxy, a head always has the syntax of HTTP/1.1. A *replica* is one running copy of a service, to which the proxy forwards
+requests. A *trusted balancer* is a load balancer in front of the proxy whose X-Forwarded fields are accepted.
 """
 
 from __future__ import annotations
@@ -22,16 +24,17 @@ if TYPE_CHECKING:
 
 
 class Client(ABC):
-    """Sends one request at a time from the IP address `peer`.
+    """The source of one request at a time, whose socket is connected to the IP address `peer`.
 
-    `origin` is the address of the request's client, which differs behind a trusted balancer. It is the key of hashing policies.
+    `is_trusted` says that the peer is a trusted balancer. `origin` is the visitor's address, which then differs from `peer`. Load
+    balancing policies that hash use `origin` as their key.
     """
 
     __slots__ = (
         "forwarding", "input", "scheme", "deadline_s", "exchange", "is_aborted", "is_blocked", "is_stopping", "is_trusted",
         "origin", "peer", "proxy", "settings", "transport",
     )  # fmt: skip
-    USES_CHUNKS = True  # for a response without a length
+    USES_CHUNKS = True  # whether a response without a length needs chunked encoding
     transport: asyncio.Transport
     peer: bytes
     origin: bytes
@@ -41,13 +44,13 @@ class Client(ABC):
         self.proxy = proxy
         self.settings = proxy.settings
         self.exchange: Exchange | None = None
-        self.deadline_s = deadline_s
+        self.deadline_s = deadline_s  # when the proxy's timer calls `expire`
         self.is_blocked = False  # the client reads more slowly than the proxy writes
-        self.is_stopping = False  # the next response is the last one
+        self.is_stopping = False  # The proxy is shutting down, so the next response is the last.
         self.is_aborted = False
         self.scheme = scheme
-        self.forwarding = b""  # the fields for the current request of a trusted balancer
-        self.input = b""
+        self.forwarding = b""  # the X-Forwarded lines to pass on for the current request, if it came from a trusted balancer
+        self.input = b""  # received bytes that have not been processed
 
     # --- what each version does in its own way ----------------------------------------------------------------------------------
 
@@ -81,7 +84,7 @@ class Client(ABC):
 
     @abstractmethod
     def held_bytes(self) -> int:
-        """Return about how much memory this and its exchange take."""
+        """Return about how much memory this client and its exchange take."""
 
     # --- what they share --------------------------------------------------------------------------------------------------------
 
@@ -98,12 +101,13 @@ class Client(ABC):
         return self.exchange is not None and not (self.is_blocked or self.exchange.awaits_client)
 
     def head_for(self, request: Request) -> bytes:
-        """Return the head that a replica gets for the current request."""
+        """Return the head that a replica gets for the current request, with the forwarding fields, its id and its arrival time.
+        """
         marks = mark_lines(request.id, request.fields.held, request.waited_s, self.is_trusted)
         return request.rebuilt(self.peer, self.scheme, self.forwarding, marks)
 
     def log(self, status: int, request: Request | None = None) -> None:
-        """Log a request that no service got."""
+        """Write an access log line for a request that reached no service. `request` is None if it could not be parsed."""
         access_log = self.proxy.access_log
         if access_log is None:
             return
@@ -113,7 +117,10 @@ class Client(ABC):
             access_log.add(self.origin, request_line(request), request.host, status, 0, b"-", "-", request.waited_s, request.id)
 
     def reject(self, status: int, reason: str, request: Request | None = None, more_lines: bytes = b"") -> None:
-        """Send an error of the proxy's own with the fields `more_lines`, as the application's page if that has one, and close."""
+        """Send an error that the proxy itself generates, with the extra header lines `more_lines`, and close.
+
+        If the application behind the requested host has a custom error page, that page replaces the plain text.
+        """
         if request is None:
             self.respond(error_response(status, reason, more_lines))
             return
@@ -123,6 +130,7 @@ class Client(ABC):
         self.respond(page or error_response(status, text, more_lines, has_body=request.method != b"HEAD"))
 
     def _reject_input(self, error: BadMessageError) -> None:
+        """Respond to a malformed request with an error, through its exchange if it already has one."""
         if self.exchange is not None:
             self.exchange.fail(error.status, str(error))
         else:
@@ -130,6 +138,7 @@ class Client(ABC):
             self.reject(error.status, str(error))
 
     def _time_out(self, exchange: Exchange) -> None:
+        """Fail an exchange whose deadline has passed: with 503 if it is still queued, 408 if the client stalled, and else 504."""
         if exchange.sender.is_queued:
             exchange.service.admission.refuse(exchange)
         elif exchange.awaits_client:

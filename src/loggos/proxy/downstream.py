@@ -1,13 +1,18 @@
-"""A client's connection of HTTP/1.1. It has at most one exchange (a request in flight), and pipelined requests wait in its input.
+"""The reverse proxy's side of a client's HTTP/1.1 connection.
+
+An *exchange* is one request with its response. A connection has at most one, and pipelined requests wait in its input. A *head*
+is the first line of an HTTP message with its header fields. A *replica* is one running copy of a service, to which the proxy
+forwards requests.
 
 Memory is bounded by backpressure in both directions. The proxy stops reading from the client while too much input waits, and
-starts no request while the client does not read. It stops reading from the replica when the response's backlog is full.
+starts no request while the client does not read. It stops reading from the replica when the response's buffer
+(its *backlog*) is full.
 
 Every state has a deadline, which the server's one timer checks.
 
 A client that has left looks like one that has only finished sending, which may still want its response (RFC 9112, section 9.6).
-So after a FIN, a request is cancelled as soon as its replica is silent for a moment. One that is still in the queue is
-cancelled at once, unless the FIN came right after it.
+So after a FIN, a request is cancelled as soon as its replica is silent for a moment. A request that is still waiting for
+a free replica is cancelled at once, unless the FIN came right after the request.
 """
 
 from __future__ import annotations
@@ -42,11 +47,12 @@ class ClientConnection(Client, asyncio.Protocol):
     def __init__(self, proxy: Proxy, scheme: bytes) -> None:
         super().__init__(proxy, scheme, monotonic() + proxy.settings.head_s)
         self.tls_bytes = 0
-        self._is_waiting = True  # for the rest of a head, which further bytes give no more time
-        self._is_paused = False
+        self._is_waiting = True  # whether a request's head is awaited. Further bytes of the head do not extend the deadline.
+        self._is_paused = False  # whether reading from the socket is paused
         self._is_closing = False
-        self._unsent_bytes = 0  # at the last deadline while closing
-        self._has_sent_eof = False
+        # the unsent output at the previous deadline of a close, which shows whether the client still reads
+        self._unsent_bytes = 0
+        self._has_sent_eof = False  # whether the client has sent its FIN
 
     # --- the transport's callbacks ----------------------------------------------------------------------------------------------
 
@@ -64,7 +70,9 @@ class ClientConnection(Client, asyncio.Protocol):
         if not self._is_closing:
             self.input += data
             self.advance()
-            self.proxy.budget.spend(len(data) + EXCHANGE_BYTES // BUFFER_FACTOR)  # The data may have begun an exchange.
+            # The data may have begun an exchange, so the memory budget is charged for one. `spend` multiplies by BUFFER_FACTOR,
+            # which applies only to buffered bytes, so the exchange's size is divided by it.
+            self.proxy.budget.spend(len(data) + EXCHANGE_BYTES // BUFFER_FACTOR)
 
     def eof_received(self) -> bool:
         """Keep the connection open, because a client may finish sending before it reads its responses."""
@@ -90,7 +98,10 @@ class ClientConnection(Client, asyncio.Protocol):
         return not (self._is_waiting or self._is_closing)
 
     def is_unused(self, now_s: float) -> bool:
-        """Return whether no request and no output is pending. A client that has just connected is about to send a request."""
+        """Return whether no request and no output is pending, so that the connection can be closed to make space.
+
+        A fresh connection counts as used for FIRST_REQUEST_S, because its client is about to send a request.
+        """
         if self.exchange is not None or self.input or self.transport.get_write_buffer_size():
             return False
         if not self._is_waiting:
@@ -99,7 +110,8 @@ class ClientConnection(Client, asyncio.Protocol):
         return now_s >= waiting_since_s + FIRST_REQUEST_S
 
     def exchanges(self) -> list[Exchange | None]:
-        """Return the exchange of each request in progress, or None for one that has none at present."""
+        """Return the exchanges of the requests in progress. Only the subclass for HTTP/2 returns None, for a stream without one.
+        """
         return [] if self.exchange is None else [self.exchange]
 
     # --- requests ---------------------------------------------------------------------------------------------------------------
@@ -127,6 +139,9 @@ class ClientConnection(Client, asyncio.Protocol):
                 self.transport.resume_reading()
 
     def _begin_request(self) -> None:
+        """Parse and serve the next request if its head is complete, and otherwise start the head's timeout. Raises
+        BadMessageError.
+        """
         data = self.input.lstrip(b"\r\n")  # RFC 9112, section 2.2
         now_s = monotonic()
         end = find_head_end(data)
@@ -149,8 +164,10 @@ class ClientConnection(Client, asyncio.Protocol):
         """Continue after the client's FIN, by the rules at the top of this file."""
         exchange = self.exchange
         if exchange is None:
+            # Pipelined requests that only wait for the client to read are still served.
             if not (self.input and self.is_blocked):
                 self._close(lingers=False)
+        # `body` is None once the whole request has arrived, which happened at `asked_s`.
         elif exchange.body is None and exchange.sender.is_queued and monotonic() > exchange.asked_s + HALF_CLOSE_S:
             self.reset()
         elif exchange.body is None:
@@ -159,6 +176,7 @@ class ClientConnection(Client, asyncio.Protocol):
             exchange.input_ended()
 
     def _may_have_left(self, exchange: Exchange) -> bool:
+        """Return whether the client has sent its FIN after a complete request, and no output is waiting for it to read."""
         return self._has_sent_eof and exchange.body is None and not (self.is_blocked or exchange.responder.has_backlog)
 
     def extend_deadline(self) -> None:
@@ -170,8 +188,10 @@ class ClientConnection(Client, asyncio.Protocol):
         """Continue after a complete response: with the next request, or by closing."""
         if not exchange.request.keeps_alive:
             has_input_left = bool(self.input) or (exchange.body is not None and not exchange.is_tunnel)
+            # A plain TCP connection always lingers. TLS cannot half-close, so it lingers only if unread input is expected.
             self._close(lingers=has_input_left or self.transport.can_write_eof())
             return
+        # While the proxy is shutting down, the short idle timeout of connections to replicas applies to clients too.
         self.deadline_s = now_s + (self.settings.upstream_idle_s if self.is_stopping else self.settings.idle_s)
         if self.input or self._has_sent_eof:
             self.advance()
@@ -205,7 +225,7 @@ class ClientConnection(Client, asyncio.Protocol):
     def dismiss(self) -> None:
         """Close a connection without an exchange at once, with TLS's close_notify if no output is lost (RFC 9112, 9.8)."""
         if not self.transport.get_write_buffer_size():
-            self.transport.close()  # it writes the alert if the kernel has space
+            self.transport.close()  # This writes the close_notify if the kernel's buffer has space.
         self.abort()
 
     def abort(self) -> None:
@@ -232,7 +252,7 @@ class ClientConnection(Client, asyncio.Protocol):
         if self._has_sent_eof or not lingers:
             self.transport.close()
         elif not self.transport.is_closing():
-            if self.transport.can_write_eof():  # TLS cannot
+            if self.transport.can_write_eof():  # TLS cannot half-close.
                 self.transport.write_eof()
             self._is_paused = False
             self.transport.resume_reading()

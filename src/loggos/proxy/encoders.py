@@ -1,4 +1,7 @@
-"""Compresses a body piece by piece. Each piece can be decoded as soon as it arrives, so a slow response is never held back."""
+"""The reverse proxy's gzip and zstd encoders, which compress a response's body piece by piece.
+
+The client can decode each piece as soon as it arrives, so a slow response is never held back.
+"""
 
 from __future__ import annotations
 
@@ -15,17 +18,21 @@ else:
 GZIP_LEVEL: Final = 4
 _GZIP_HEADER: Final = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"  # deflate, without a name or a time (RFC 1952, section 2.3)
 _GZIP_WINDOW_BYTES: Final = 1 << zlib.MAX_WBITS
+# zstd's default level, with a window of 128 KiB and small match tables (sizes are powers of 2) to bound each response's memory.
 _ZSTD_OPTIONS: Final[dict[int, int]] = {
     zstd.CompressionParameter.compression_level: 3,
     zstd.CompressionParameter.window_log: 17,
     zstd.CompressionParameter.hash_log: 15,
     zstd.CompressionParameter.chain_log: 14,
 }
-_ZSTD_BYTES: Final = 1200 << 10  # of a compressor with these options
+_ZSTD_BYTES: Final = 1200 << 10  # the memory that one compressor with these options takes
 
 
 class GzipEncoder:
-    """Keeps only the window between two pieces, since zlib's own state would take 256 KiB for each slow client."""
+    """A gzip encoder that creates a compressor for each piece, since zlib's state would take 256 KiB for each slow client.
+
+    Between pieces it keeps only the *window*, the last 32 KiB of input, with which it primes the next compressor.
+    """
 
     NAME = b"gzip"
 
@@ -41,6 +48,7 @@ class GzipEncoder:
 
     def encode(self, piece: bytes, is_last: bool) -> bytes:
         """Return the next part of the compressed body."""
+        # A negative `wbits` gives raw deflate data, to which this class adds gzip's header and trailer itself.
         deflater = zlib.compressobj(GZIP_LEVEL, wbits=-zlib.MAX_WBITS, zdict=self._window)
         coded = self._header + deflater.compress(piece) + deflater.flush(zlib.Z_FINISH if is_last else zlib.Z_SYNC_FLUSH)
         self._header = b""
@@ -54,7 +62,7 @@ class GzipEncoder:
 
 
 class ZstdEncoder:
-    """Writes a single frame, since some clients read no second one."""
+    """A zstd encoder that writes the whole body as a single frame, since some clients do not read a second frame."""
 
     NAME = b"zstd"
 

@@ -1,4 +1,6 @@
-"""The entity tags of compressed responses, without I/O.
+"""Rewrites the entity tags (ETags) of the responses that the reverse proxy compresses, and restores them in later requests.
+
+`lines` are always a message's header lines, which are changed in place. A *coding* is gzip or zstd.
 
 The compressed bytes depend on how the body arrived, so their tag must be weak (RFC 9110, section 8.8.1). But a weak tag never
 satisfies If-Match. So the strong tag "7" becomes W/"7.loggos-gzip", which the proxy turns back in a request's conditions.
@@ -11,12 +13,16 @@ import re
 from typing import Final
 
 MARK: Final = b".loggos-"
+# A tag that `mark_tag` has made. The groups are the original tag without its closing quote, and the coding.
 _CODED: Final = re.compile(rb'(?:W/)?("[^" ]*)\.loggos-(gzip|zstd)"')
 _STRONG: Final = re.compile(rb'etag: ("[^" ]*")\s*', re.IGNORECASE)
 
 
 def restore_tags(lines: list[bytes]) -> dict[bytes, bytes]:
-    """Put the replica's own tags into a request's conditions, and return the coding that the client has of each."""
+    """Restore the backend's own tags in a request's If-Match and If-None-Match fields.
+
+    Return a dictionary that maps each restored tag to the coding of the copy that the client has cached.
+    """
     codings = {}
     for number, line in enumerate(lines):
         if line.lower().startswith((b"if-match:", b"if-none-match:")):

@@ -1,12 +1,16 @@
-"""One request from its route to the last byte of its response. It passes four stages:
+"""`Exchange`, which is one request and its response in the reverse proxy.
+
+A *replica* is one running copy of a service, to which the proxy forwards requests. An *attempt* sends the request to one replica,
+over the `upstream` connection. A *head* is the first line of an HTTP message with its header fields. The service's *meter* keeps
+its request metrics. An exchange passes four stages:
 
 1. route: reception.py finds its service and creates the exchange;
 2. admit: `begin` counts it for that service, and admit.py holds it until a replica can work on it;
 3. send: a `Sender` chooses a replica, and makes attempts until one gets a response;
 4. respond: a `Responder` takes that response to the client.
 
-The exchange itself has the request's body and what the stages share, takes the events of both connections, and keeps the
-accounts. After a 101 it is a tunnel: both bodies then last until a connection closes.
+The exchange itself has the request's body and what the stages share, takes the events of both connections, and updates the
+meter and the access log. After a 101 (a WebSocket) it is a *tunnel*: both bodies then last until a connection closes.
 """
 
 from __future__ import annotations
@@ -38,8 +42,8 @@ class Exchange:
         "_began_s", "_uploaded_bytes", "asked_s", "body", "client", "kept", "request", "responder", "response", "sender",
         "service", "silence_s", "started_s", "tunnel_s", "upstream",
     )  # fmt: skip
-    REUSES_CONNECTIONS = True
-    IS_LIMITED = True  # it waits for a place at a replica
+    REUSES_CONNECTIONS = True  # whether the first attempt may use an idle connection to the replica
+    IS_LIMITED = True  # whether the request is subject to the concurrency limits of the stage *admit*
 
     def __init__(self, client: Client, request: Request, head: bytes, service: Service, now_s: float) -> None:
         self.client = client
@@ -48,11 +52,12 @@ class Exchange:
         self.body = request.body
         self.response: Response | None = None
         self.upstream: UpstreamConnection | None = None
-        self.kept: bytes | None = head  # all of the request so far, or None once it has been too large to keep
-        self.silence_s = service.silence_s
-        self.started_s = 0.0  # when it began to count for its service
-        self.asked_s = now_s - request.waited_s  # when the request was complete
-        self.tunnel_s = 0.0  # when it became a tunnel
+        # All bytes of the request so far, which a retry needs. None once they are too many to keep, or the response has begun.
+        self.kept: bytes | None = head
+        self.silence_s = service.silence_s  # the timeout for a period without any progress
+        self.started_s = 0.0  # when the meter began to count the request, or 0 if it is not counted
+        self.asked_s = now_s - request.waited_s  # when the request was complete. `waited_s` is its wait before routing.
+        self.tunnel_s = 0.0  # when the exchange became a tunnel, or 0
         self._began_s = self.asked_s
         self._uploaded_bytes = 0
         self.sender = Sender(self, now_s)
@@ -64,6 +69,7 @@ class Exchange:
         if self.response is not None:
             held += self.response.fields.held_bytes()
         unsent_bytes = self.upstream.transport.get_write_buffer_size() if self.upstream is not None else 0
+        # BUFFER_FACTOR allows for the kernel, which buffers about as many bytes again.
         return held + BUFFER_FACTOR * (len(self.kept or b"") + unsent_bytes)
 
     # --- admit ------------------------------------------------------------------------------------------------------------------
@@ -96,6 +102,7 @@ class Exchange:
         if self.request.fields.is_chunked:
             content = as_chunks(content, self.body is None)
         if self.kept is not None:
+            # Before there is a connection, `kept` is the only copy of the bytes, and `takes_body` bounds its size.
             fits = self.upstream is None or len(self.kept) + len(content) <= BUFFER_BYTES_MAX
             self.kept = self.kept + content if fits else None
         if self.upstream is not None:
@@ -103,6 +110,7 @@ class Exchange:
         return rest
 
     def _take_body(self, data: bytes) -> tuple[bytes, bytes]:
+        """Return the body's decoded content in `data`, and the bytes that follow the body. Raises BadMessageError."""
         assert self.body is not None
         content, rest = self.body.take(data)
         self._uploaded_bytes += len(content)
@@ -149,7 +157,7 @@ class Exchange:
         """Whether the replica has accepted a WebSocket."""
         return self.tunnel_s != 0
 
-    # --- what a replica asks and reports: `Carried` in upstream.py --------------------------------------------------------------
+    # --- called by the replica's connection (protocol `Carried`) ----------------------------------------------------------------
 
     def waited_s(self, now_s: float) -> float:
         """Return the age of an attempt whose request is complete and whose response has not begun, or 0."""
@@ -165,11 +173,14 @@ class Exchange:
         self.client.proxy.budget.spend(len(data))
 
     def upstream_drained(self) -> None:
-        """Continue, since the replica takes data again."""
+        """Continue with the request's body, because the replica's connection accepts data again."""
         self.client.advance()
 
     def upstream_closed(self, unacknowledged_bytes: int) -> None:
-        """Handle the replica's orderly close, which either ends the response or is a failure."""
+        """Handle the replica's orderly close, which either ends the response or is a failure.
+
+        `unacknowledged_bytes` is how much of the request the replica's host has not acknowledged.
+        """
         if self.response is not None and type(self.response.body) is Body:  # a body that lasts until the connection closes
             self.responder.end_body()
         elif self.kept is not None and unacknowledged_bytes >= len(self.kept):
@@ -180,24 +191,32 @@ class Exchange:
     def upstream_failed(self, reason: str) -> None:
         """Retry after the loss of the connection or the replica if that is safe, and otherwise fail."""
         has_drained = self.upstream is not None and self.upstream.replica.has_drained
+        # The replica was stopped on purpose, as in a deployment, during an endless event stream. The stream ends cleanly instead
+        # of with an error, and the browser reconnects.
         if has_drained and self.responder.is_endless and self.request.is_event_source:
-            self.responder.end_body()  # a release must end it at some point
+            self.responder.end_body()
         else:
             self.sender.retry_lost(reason)
 
     def replica_silent(self) -> None:
-        """Move the request if that is safe. Otherwise it waits, because the replica may still respond."""
+        """React to a replica whose node has stopped responding: retry on another replica if that is safe.
+
+        Otherwise the request keeps waiting, because the replica may still respond.
+        """
         self.sender.leave_silent()
 
     def replica_ended(self, *, was_silent: bool) -> None:
-        """Stop waiting for a replica. One whose node is alive has closed its socket, and the rest of its response will come."""
+        """Handle the report that the replica's process has ended. With `was_silent`, its node had stopped responding.
+
+        If the node is alive and the response has begun, nothing is done, because the node's kernel still delivers the rest.
+        """
         if was_silent or self.response is None:
             self.upstream_failed("the replica has ended")
 
     # --- the end ----------------------------------------------------------------------------------------------------------------
 
     def response_read(self, now_s: float, status: int, is_reusable: bool) -> None:
-        """Free the replica, whose response has been read to its end. The time that the client still takes is no load."""
+        """Free the replica and count the request, once the response has been read. The client may still be downloading it."""
         self.sender.response_ended(now_s, is_reusable=is_reusable)
         self._count(now_s, status, self.sender.is_server_error)
 
@@ -242,7 +261,8 @@ class Exchange:
             sender.end_attempt(now_s, ok=False if has_failed else None)
             self._count(now_s, status, has_failed)
         client.exchange = None
-        del self.sender, self.responder  # they refer to the exchange, and the collector of cycles is slow
+        # Both refer back to the exchange. Breaking the cycle frees all three without the slow garbage collector.
+        del self.sender, self.responder
 
     def _count(self, now_s: float, status: int, has_failed: bool) -> None:
         """Count the request as finished for its service."""
@@ -253,15 +273,16 @@ class Exchange:
             meter.ended(now_s, latency_s)
             if has_failed:
                 meter.failed(status)
-            elif latency_s > meter.good_s:
+            elif latency_s > meter.good_s:  # Only a request that took this long can count as slow or abandoned.
                 self._count_wait(now_s)
 
     def _count_wait(self, now_s: float) -> None:
-        """Count the time from the request's last byte to the response's first. The rest depends on the client and on sizes."""
+        """Count the time from the request's last byte to the response's first, which does not depend on the client's speed."""
         if self.tunnel_s:
             self.service.meter.waited(self.tunnel_s - self.asked_s, is_answered=True)
         elif self.body is None:
             self.service.meter.waited((self.responder.answered_s or now_s) - self.asked_s, is_answered=self.response is not None)
 
     def _logged_line(self) -> RequestLine:
+        """Return the request line for the access log."""
         return request_line(self.request)

@@ -1,9 +1,11 @@
-"""Bounds the memory that all clients hold together. Backpressure bounds only that of each one.
+"""Bounds the memory that all clients of the reverse proxy hold together. Backpressure bounds only each single client's memory.
 
-Exact accounts would cost every request. So the proxy counts just the bytes that arrive, which is the most by which the total can
-have grown, and adds up what the connections hold whenever the free part of the budget may have been used up.
+An *exchange* is a request in progress, and a *replica* is the backend server that works on it.
 
-Connections are closed in the order of the harm that this does:
+Exact accounting would slow every request. So the proxy counts just the bytes that arrive, which bound the growth of the total.
+It adds up what the connections hold whenever the free part of the budget may have been used up.
+
+If they hold too much, connections are closed, beginning with the kind whose closing does the least harm:
 
 1. idle ones between two requests, which a server may close at any time, and which clients open again (RFC 9112, section 9.5);
 2. those that have no request either, but whose clients may notice: they are slow to begin, or may not have read a last response;
@@ -27,24 +29,25 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("loggos.proxy")
 
-# Sizes in a process with thousands of each, which tests/proxy/test_capacity.py checks.
+# The memory that one object takes, as measured in a process with thousands of them. tests/proxy/test_capacity.py checks these.
 CONNECTION_BYTES: Final = 5 << 10  # the objects of a connection, and its socket in the kernel
-EXCHANGE_BYTES: Final = 7 << 10  # the same for an exchange with its replica's connection
+EXCHANGE_BYTES: Final = 7 << 10  # the objects of an exchange, and its connection to the replica
 TLS_BYTES: Final = 18 << 10  # OpenSSL's state of a connection
 HANDSHAKE_BYTES: Final = 40 << 10  # in addition, until the handshake ends
-HTTP2_BYTES: Final = 2 << 10
-TABLE_ENTRY_BYTES: Final = 80  # for a field that a client of HTTP/2 can refer to, beyond its share of the table
+HTTP2_BYTES: Final = 2 << 10  # what a connection of HTTP/2 takes in addition
+TABLE_ENTRY_BYTES: Final = 80  # one entry of HTTP/2's table for header compression, without its text
 STREAM_BYTES: Final = 1 << 10
-BUSY_STREAM_BYTES: Final = 512 << 10  # with one read from its replica, which waits for a slow client
-BUSY_SHARE: Final = 1 / 4  # of the budget, up to which HTTP/2 runs more requests at once than HTTP/1.1 would
+BUSY_STREAM_BYTES: Final = 512 << 10  # a stream that holds one read from its replica for a slow client
+# Until such streams fill this share of the budget, HTTP/2 may run more requests at once than HTTP/1.1 would.
+BUSY_SHARE: Final = 1 / 4
 BUFFER_FACTOR: Final = 2  # where bytes wait in the proxy, about as many wait in the kernel, which charges them to its cgroup
-FREE_SHARE: Final = 1 / 16  # of the budget, that is free after connections have been closed
-UNCHECKED_SHARE: Final = 1 / 4  # of the budget, by which the total may grow at most before it is added up again
-WARNING_S: Final = 10.0  # between two messages in the log
+FREE_SHARE: Final = 1 / 16  # Connections are closed until this share of the budget is free.
+UNCHECKED_SHARE: Final = 1 / 4  # The total is added up again before it can have grown by more than this share of the budget.
+WARNING_S: Final = 10.0  # the least time between two warnings in the log
 
 
 def unused_in_closing_order(connections: Iterable[ClientConnection], now_s: float) -> list[ClientConnection]:
-    """Return the connections of the first two kinds. Within a kind, those that are closest to their timeouts come first."""
+    """Return the connections without a request (kinds 1 and 2 above). Within a kind, the closest to its timeout comes first."""
     unused = (each for each in connections if each.is_unused(now_s))
     return sorted(unused, key=lambda each: (not each.is_between_requests, each.deadline_s))
 
@@ -84,12 +87,15 @@ class MemoryBudget:
         return kept_bytes_max
 
     def _reset_busy(self, held: dict[Client, int], kept_bytes_max: int) -> None:
-        """Reset connections of the last two kinds, until the rest hold at most `kept_bytes_max`.
+        """Reset clients with requests (kinds 3 and 4 above), until the rest hold at most `kept_bytes_max`.
 
-        Within each kind, those go first that hold more than is usual, and then those that are closest to their timeouts.
+        `held` has each client's memory. Within a kind, clients that hold more than usual go first, then the streams of
+        connections that hold more than usual in total, and then the clients that are closest to their timeouts.
         """
         total = sum(held.values())
-        usual = max(total // len(held), 2 * HANDSHAKE_BYTES)  # a visitor who has just connected is not the cause
+        # The usual size is the mean. Its floor is above the cost of a TLS handshake, so a visitor who has just connected is
+        # small.
+        usual = max(total // len(held), 2 * HANDSHAKE_BYTES)
         together: Counter[object] = Counter()  # what a connection holds with all its streams
         for client, size_bytes in held.items():
             together[client.transport] += size_bytes

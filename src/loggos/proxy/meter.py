@@ -1,10 +1,12 @@
-"""Counts a service's requests, and those of them that miss its objective, which may have a bound on their latency.
+"""Keeps the reverse proxy's request metrics for one service, including the requests that miss the service's objective.
 
-Besides errors, these are counted by how long the client has waited for the response to begin:
+The *objective* is the service's SLO. It may have a *bound*, which is the longest acceptable latency.
+
+Besides errors, four kinds of request are counted, by how long the client has waited for the response to begin:
 
 - *slow*: the response came after the bound.
 - *abandoned*: the client left without a response after the bound, or after PATIENCE_S if there is none.
-- *left*: the client left without a response before that.
+- *left*: the client left without a response, but too early to count as abandoned.
 - *hanging*: the client is still waiting after HANGING_S, and after the bound.
 
 *Delayed* requests have waited in the proxy's queue for at least DELAYED_S, and *refused* ones were rejected there.
@@ -19,8 +21,8 @@ from typing import Final
 
 from loggos.protocols.service_watch import BUCKETS_PER_DOUBLING, DELAYED_S, HANGING_S, NAMED_STATUSES, Traffic
 
-PATIENCE_S: Final = 0.5  # without a bound on the latency, a client that leaves later has given up
-CANCEL_S: Final = 0.1  # a client that leaves earlier has changed its mind, and has not waited for a response
+PATIENCE_S: Final = 0.5  # Without a bound, a client that leaves later than this has abandoned its request.
+CANCEL_S: Final = 0.1  # A client that leaves earlier than this has merely cancelled, which is not counted.
 
 
 class Meter:
@@ -42,12 +44,14 @@ class Meter:
         self._busy_s = 0.0  # the sum of all end times minus the sum of all start times
         self._counted_s = 0.0  # when the hanging requests were last counted
         self._latency: defaultdict[int, int] = defaultdict(int)  # a histogram whose buckets are logarithms of microseconds
-        self._statuses: defaultdict[int, int] = defaultdict(int)
+        self._statuses: defaultdict[int, int] = defaultdict(int)  # the errors by status code
+        # whether the proxy queues this service's excess requests. The owner sets this, and counts `refused`.
         self.has_queue = False
         self.refused = 0
         self._delayed = 0
         self._queued = 0
-        self._queued_s = 0.0  # as `_busy_s`, for the queue
+        # The sum of the times at which requests left the queue, minus the sum of the times at which they entered it.
+        self._queued_s = 0.0
         self.set_bound(0)
 
     def set_bound(self, latency_ms: int) -> None:
@@ -65,6 +69,7 @@ class Meter:
         self.in_flight -= 1
         self._busy_s += now_s
         self._requests += 1
+        # Bucket b holds latencies up to 2 ** (b / BUCKETS_PER_DOUBLING) µs. Adding 1 µs avoids the logarithm of 0.
         self._latency[ceil(BUCKETS_PER_DOUBLING * log2(latency_s * 1e6 + 1))] += 1
 
     def queued(self, now_s: float) -> None:
@@ -97,7 +102,10 @@ class Meter:
             self.left += 1
 
     def count_hanging(self, now_s: float, waits_s: Iterable[float]) -> None:
-        """Count the waiting requests that have begun to hang since the previous call, so that they need no timers."""
+        """Count the waiting requests that have begun to hang since the previous call, so that they need no timers.
+
+        `waits_s` says for how long each unanswered request has been waiting.
+        """
         limit_s = HANGING_S if self._bound_s == inf else max(HANGING_S, self._bound_s)
         since_count_s = now_s - self._counted_s
         for wait_s in waits_s:
@@ -106,7 +114,7 @@ class Meter:
         self._counted_s = now_s
 
     def traffic(self, now_s: float) -> Traffic:
-        """Return the counts, in which requests in flight have been busy until `now_s`."""
+        """Return the cumulative counts. The total durations include unfinished requests up to `now_s`."""
         return Traffic(
             self._requests,
             self._errors,

@@ -1,6 +1,8 @@
-"""The responses that the proxy gives for an application: its maintenance page, and its page for the proxy's own errors.
+"""The pages that the reverse proxy serves on behalf of an application: its maintenance page, and its page for gateway errors.
 
-A host name belongs to one application, with all its paths. So the host decides, also while no service of it runs.
+An *application* is a group of services that are deployed together. A *listing* describes one service's routes and settings to the
+proxy. A host name belongs to one application, with all its paths. So the request's host selects the pages, even while none of the
+application's services runs. A host may also expose an S3 *bucket* under /BUCKET, which gets no such pages.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from loggos.proxy.buckets import first_segment
 from loggos.proxy.heads import CLOSE, Request
 
 RETRY_AFTER_S: Final = 60
-ID_PLACEHOLDER: Final = b"{{request_id}}"  # in an application's error page
+ID_PLACEHOLDER: Final = b"{{request_id}}"  # In an application's error page, this is replaced with the request's id.
 _PAGE_STATUSES: Final = (502, 503, 504)
 _MAINTENANCE_FIELDS: Final = b"Retry-After: %d\r\n%b\r\n" % (RETRY_AFTER_S, MAINTENANCE_FIELD)
 _HTML: Final = b"text/html; charset=utf-8"
@@ -31,20 +33,22 @@ _DEFAULT_PAGE: Final = """<!doctype html>
 
 
 class OwnPages:
-    """Finds a request's application by the rule of `Router.find`. `hosts` is empty unless some application has pages."""
+    """The applications' pages by host name. `hosts` is empty unless some application has pages."""
 
     def __init__(self, listings: Sequence[ServiceListing] = ()) -> None:
         pages = {each.application: each.pages for each in listings if each.pages}
-        self.hosts: dict[bytes, SitePages | None] = {}  # None for the hosts of an application without pages
+        # None keeps a wildcard's pages from the host of an application without any.
+        self.hosts: dict[bytes, SitePages | None] = {}
         if pages:
             for listing in listings:
+                # Reserved routes belong to the service but are not served at present. Routes with a port are for TCP.
                 for route in map(split_route, (*listing.routes, *listing.reserved)):
                     if not route.port:
                         self.hosts[route.host.encode()] = pages.get(listing.application)
         self._buckets = {(host.encode(), each.bucket.encode()) for each in listings for host in each.bucket_hosts}
 
     def maintenance(self, request: Request) -> bytes | None:
-        """Return the whole response to a request, if its application is in maintenance."""
+        """Return the whole 503 response if the request's application is in maintenance, or else None."""
         pages = self._find(request)
         if pages is None or not pages.is_in_maintenance:
             return None

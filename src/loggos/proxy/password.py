@@ -1,4 +1,7 @@
-"""Admits only the visitors who know a service's password, by HTTP's Basic scheme (RFC 7617). The user's name is ignored.
+"""Lets the reverse proxy admit only the visitors who know a service's shared password, by HTTP's Basic scheme (RFC 7617).
+
+The user's name is ignored. A *listing* describes a service's routes and settings to the proxy, and has only a digest of the
+password.
 
 The correct password is answered with a cookie, so that the application's pages can use the Authorization header themselves.
 """
@@ -26,6 +29,7 @@ CHALLENGE: Final = b'WWW-Authenticate: Basic realm="site", charset="UTF-8"\r\n' 
 PRIVATE: Final = b"Cache-Control: private\r\n"
 # With these fields, a CDN or nginx would store a response whatever Cache-Control says.
 _FOR_SHARED_CACHES: Final = re.compile(rb"(?i)(surrogate-control|[\w-]+-cache-control|x-accel-expires):")
+# The directives of Cache-Control that concern shared caches, and are replaced with a plain "private".
 _SHARED_DIRECTIVES: Final = (b"public", b"private", b"s-maxage")
 _COOKIE: Final = b"loggos-password"
 _COOKIE_VALUE: Final = re.compile(rb"[ ;]%b=([0-9a-f]{64})\b" % _COOKIE)
@@ -33,20 +37,24 @@ _BASIC: Final = re.compile(rb"(?i)authorization: *basic +(\S+)\s*")
 
 
 def with_locked_routes(listings: Sequence[ServiceListing]) -> list[ServiceListing]:
-    """Return listings whose `routes` include those that only a proxy which knows passwords may serve."""
+    """Return the listings with each protected service's `locked_routes` as its `routes`.
+
+    Such routes are listed separately, because a proxy of an earlier release ignores passwords and would serve them to anyone.
+    """
     return [replace(each, routes=each.locked_routes) if each.locked_routes else each for each in listings]
 
 
 class Password:
-    """The password of one service. `digest` is as in its listing."""
+    """Checks requests against one service's password. `digest` is the password's digest, or NOBODY to reject every request."""
 
     def __init__(self, application: str, digest: str) -> None:
         self._application = application
         self._digest = digest
+        # The cookie's value. It derives from the digest, so all proxies agree on it, and changing the password invalidates it.
         self._token = hmac.new(digest.encode(), _COOKIE, "sha256").hexdigest().encode()
 
     def admits(self, request: Request) -> bool:
-        """Return whether a request has the password or its cookie, and keep the password from the application."""
+        """Return whether a request has the password or the cookie. A field with the password is removed from the request."""
         if self._digest == NOBODY:
             return False
         lines = request.fields.lines
@@ -64,6 +72,7 @@ class Password:
             lines.append(b"Set-Cookie: %b=%b; Path=/; HttpOnly; SameSite=Lax%b\r\n" % (_COOKIE, self._token, secure))
 
     def _is_password(self, line: bytes) -> bool:
+        """Return whether a header line is an Authorization field with the correct password."""
         found = _BASIC.fullmatch(line)
         if found is None:
             return False

@@ -1,4 +1,8 @@
-"""Measures how long a replica takes to close an empty connection. admission/replica_limit.py says what that shows."""
+"""Measures how long a replica (a backend server of the reverse proxy) takes to close an empty connection.
+
+Such a *ping* sends nothing but a FIN. It waits in the server's queues as a request does, and the worker that accepts it closes it
+at once. So its delay is the wait for a free worker, from which the proxy derives the replica's concurrency limit.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +15,13 @@ from typing import Final, cast
 
 from loggos.base.addresses import split_address
 
-TIMEOUT_S: Final = 30.0  # after which gunicorn has replaced a worker that hangs
+TIMEOUT_S: Final = 30.0  # By this time, gunicorn has replaced a worker that hangs.
 _TCP_INFO: Final = struct.Struct("=56xI8xI")  # tcpi_last_ack_recv in ms and tcpi_rtt in µs, of Linux's struct tcp_info
 
 
 class _Ping(asyncio.Protocol):
+    """The protocol of one ping. Once `has_ended` is set, `delay_s` is the time that the server took to close the connection."""
+
     def __init__(self) -> None:
         self.has_ended = asyncio.Event()
         self.delay_s = 0.0
@@ -39,7 +45,10 @@ class _Ping(asyncio.Protocol):
 
 
 def _excess_s(transport: asyncio.Transport) -> float:
-    """Return the time that the network has taken, and that this process has taken to notice the close, or 0 if unknown."""
+    """Return the part of a ping's duration that the server did not cause, or 0 if it is unknown.
+
+    That is the network's round trip, plus the time for which the server's FIN has waited for this process to notice it.
+    """
     if sys.platform != "linux":
         return 0.0
     try:

@@ -1,8 +1,9 @@
 """Limits the rate of each client's requests to one service, without I/O.
 
-Each client has a token bucket, which is stored as the time at which it will be full again. A full one needs no entry.
+Each client has a token bucket, which is stored as the time at which it will be full again. A full bucket needs no entry.
 
-A full table forgets one client instead of refusing others, so that the owner of many addresses cannot lock everybody out.
+When the table of clients is at its limit, the reverse proxy forgets one client instead of refusing further clients. So an
+attacker with many addresses cannot lock everybody out.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from typing import Final
 from loggos.protocols.service_watch import RequestRate
 
 CLIENTS_MAX: Final = 10_000  # about 2 MiB; beyond that, the client that has been quiet longest gets a full bucket
-_EMBEDS_IPV4: Final = (bytes(10) + b"\xff\xff", b"\x00\x64\xff\x9b" + bytes(8))  # ::ffff:0:0/96, and NAT64's 64:ff9b::/96
+# The prefixes of IPv6 addresses whose last 4 bytes are an IPv4 address: ::ffff:0:0/96, and NAT64's 64:ff9b::/96.
+_EMBEDS_IPV4: Final = (bytes(10) + b"\xff\xff", b"\x00\x64\xff\x9b" + bytes(8))
 _NS_PER_S: Final = 1_000_000_000  # times are integers, since rounding would cost a burst its last request
 
 
@@ -23,8 +25,8 @@ class RateLimit:
 
     def __init__(self, rate: RequestRate) -> None:
         self.rate = rate
-        self._interval_ns = rate.period_s * _NS_PER_S // rate.requests
-        # Each request moves its bucket's time on by one interval. It passes unless that time is further ahead than this.
+        self._interval_ns = rate.period_s * _NS_PER_S // rate.requests  # the time in which a bucket gains one token
+        # Each request moves its bucket's time on by one interval. A request passes unless that time is further ahead than this.
         self._credit_ns = (rate.burst - 1) * self._interval_ns
         self._full_at_ns: OrderedDict[bytes | int, int] = OrderedDict()  # the longest quiet first
 
@@ -43,7 +45,11 @@ class RateLimit:
 
 
 def client_of(origin: bytes) -> bytes | int:
-    """Return an IPv4 address, or the /64 of an IPv6 address, within which a host may pick any (RFC 8981)."""
+    """Return the key that identifies the client with the IP address `origin`.
+
+    The key is an IPv4 address as text, or the /64 prefix of an IPv6 address as a number, because a host may pick any address
+    within its /64 (RFC 8981).
+    """
     if b":" not in origin:
         return origin
     without_zone, _, _ = origin.partition(b"%")

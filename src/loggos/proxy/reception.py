@@ -1,6 +1,10 @@
-"""The stage *route*: what happens to a request, in either version of HTTP, until it has an exchange.
+"""The reverse proxy's first stage, *route*: finds the service for a parsed request of HTTP/1.1 or HTTP/2.
 
-The proxy may answer it itself, with a redirect, a page or an error. Otherwise it gets the kind of exchange that suits it.
+The proxy may answer the request itself, with a redirect, a page or an error. Otherwise it creates an *exchange*, the object that
+forwards the request to a *replica* (one running copy of the service) and returns the response.
+
+A *probe* is the node's own synthetic request, which is neither counted nor rate-limited. A client *is trusted* if it is a load
+balancer whose X-Forwarded fields are accepted.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ from loggos.proxy.probes import ProbeExchange, may_be_probe
 from loggos.proxy.routing import Service
 from loggos.proxy.uploads import BufferedExchange
 
-READY_PATH: Final = b"/.loggos/ready"  # the check of a load balancer, for any host or none
+READY_PATH: Final = b"/.loggos/ready"  # the proxy's own health check for load balancers, which is answered for any host
 
 
 def serve(client: Client, request: Request, now_s: float) -> None:
@@ -51,13 +55,13 @@ def serve(client: Client, request: Request, now_s: float) -> None:
 
 
 def _route(client: Client, request: Request) -> Service | None:
-    """Return the service for a request, or else respond to it."""
+    """Return the service for a request, or None after the proxy has responded to the request itself."""
     if request.target.startswith(READY_PATH):  # It is not logged, because a balancer asks every few seconds.
         status = b"503 Service Unavailable" if client.proxy.is_leaving else b"200 OK"
         client.respond(whole_response(request, status, b"Cache-Control: no-store"))
         return None
     if client.is_trusted:
-        held = request.fields.held
+        held = request.fields.held  # the header fields that the proxy interprets itself
         trusted = client.settings.trusted
         client.origin, client.forwarding = read_origin(held, client.peer, client.scheme, request.authority, trusted)
     gate = client.proxy.https_gate
@@ -79,7 +83,7 @@ def _route(client: Client, request: Request) -> Service | None:
         service = router.find(request.host, request.target)
         if service is None:
             raise BadMessageError("no service has a route for this host and path", 404)
-        if service.bucket:
+        if service.bucket:  # The route exposes one S3 bucket, so an S3 copy must not name another bucket as its source.
             check_copy_source(request, service.bucket)
         if request.fields.size_bytes:
             service.check_size(request.fields.size_bytes)
@@ -97,6 +101,9 @@ def _throttle(client: Client, request: Request, wait_s: int) -> None:
 
 
 def _needs_buffer(client: Client, request: Request, service: Service) -> bool:
-    """Return whether to wait for a body. Without a replica, the client gets its 503 before it has sent everything."""
+    """Return whether the proxy should receive the request's whole body before it occupies a replica.
+
+    A service without a usable replica buffers nothing, so that the client gets its 503 before it has uploaded everything.
+    """
     is_complete = request.fields.size_bytes is not None and request.fields.size_bytes <= len(client.input)
     return service.buffers_uploads and not is_complete and bool(service.usable)

@@ -1,7 +1,8 @@
-"""Redirects from the hosts of a service's `redirect_from` to the host of its route.
+"""Lets the reverse proxy redirect a service's alias hosts (its setting `redirect_from`) to its main host.
 
-While a release exchanges two hosts, a listing may have both a route and a redirect for one of them. The route wins, and no
-redirect leads to a host that is redirected itself, so none can loop.
+A *listing* describes one service's routes and redirects to the proxy. While a deployment swaps an alias and the main host, the
+listings may have both a route and a redirect for one host. The route then wins. A redirect to a host that is itself redirected is
+ignored, so redirects cannot loop.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ if TYPE_CHECKING:
 
 
 class Redirects:
-    """The redirects of all services. A bucket keeps its path on a redirected host, since signatures cover the host."""
+    """The redirects of all services.
+
+    A host may also expose an S3 bucket under /BUCKET. Those paths are not redirected, because S3's signatures cover the host.
+    """
 
     def __init__(self, listings: Sequence[ServiceListing]) -> None:
         served = {split_route(route).host for each in listings for route in each.routes}

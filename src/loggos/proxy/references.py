@@ -1,7 +1,10 @@
-"""Finds the assets that a page, a script or a style sheet refers to, without I/O (docs/decisions/releases.md).
+"""Finds the *assets* (static files) that a page, a script or a style sheet refers to, without I/O.
 
-Nothing is parsed, so some results are no files. Each of those costs a request that gets 404.
+The reverse proxy fetches these files, to keep copies for browsers that still show an earlier release of a site
+(docs/decisions/releases.md). A name is *hashed* if a bundler has put a hash of the content into it. *Code* means scripts and
+style sheets, and a *chunk* is a file of code that a bundle loads on demand.
 
+The text is searched with patterns and not parsed, so some results are not files. Each of those costs a request that gets 404.
 Links to other pages are not followed, because a GET may have effects.
 """
 
@@ -16,14 +19,16 @@ from typing import Final
 
 from loggos.protocols.assets import TYPES, is_asset, may_be_hashed
 
-WINDOW_CHARS: Final = 16 << 10  # are searched at a time, so that requests do not wait
-_TABLE_CHARS_MAX: Final = 32 << 10  # enough for 2,000 chunks
-_TABLES_MAX: Final = 4  # in one window
+WINDOW_CHARS: Final = 16 << 10  # One call searches this much text, so that the event loop is not blocked for long.
+_TABLE_CHARS_MAX: Final = 32 << 10  # the longest of webpack's tables of hashes (see below); enough for 2,000 chunks
+_TABLES_MAX: Final = 4  # the most tables that are read in one window
 _NAME_CHARS_MAX: Final = 250
 _NAME_CHARS: Final = ascii_letters + digits + "_./@~%+$[]():-"
 # A name is found by its extension, from which the search goes backwards over _NAME_CHARS.
 _EXTENSION: Final = re.compile(rf"\.(?:{TYPES})(?![\w.(])")
-_CALL: Final = re.compile(r"(?<!/)\(")  # as in "url(", whereas Next.js has folders like "/(shop)/"
+# The parenthesis of a call such as "url(", after which a name begins. One after a slash is part of a name, as in Next.js's
+# "/(shop)/".
+_CALL: Final = re.compile(r"(?<!/)\(")
 # webpack computes the names of chunks: e => "js/" + ({7: "about"}[e] || e) + "." + {7: "0a1b2c3d", ...}[e] + ".chunk.js"
 _HASHES: Final = re.compile(r'\+"([.-])"\+\(?\{([^{}]*)\}\)?\[\w+\]\+"([a-z.]+)"')
 # In that example, _HASHES matches from +"." on, _FOLDER matches "js/"+, and _ENTRY each chunk's number with its name or hash.
@@ -32,14 +37,18 @@ _ENTRY: Final = re.compile(r'\b([0-9]{1,9}(?:e[0-9])?)(?:===\w+)?[:?]"([\w./~-]+
 
 
 def referenced_paths(path: str, text: str, start: int = 0) -> list[str]:
-    """Return the paths that the document at `path` names within WINDOW_CHARS from `start`. A page's code needs no hash."""
+    """Return the paths of the assets that `text`, the document at `path`, names within WINDOW_CHARS from `start`."""
     end = start + WINDOW_CHARS
     names = [*_literal_names(path, text, start, end), *_computed_names(text, start, end)]
     return [resolved for name in dict.fromkeys(names) for resolved in _resolved(path, name)]
 
 
 def _literal_names(path: str, text: str, start: int, end: int) -> Iterator[str]:
-    """Yield the names that are written out between two offsets."""
+    """Yield the names that are written out between two offsets.
+
+    A name must look hashed, unless it is code in an attribute of an HTML page or in Next.js's folder static/. Such code may lead
+    to hashed files.
+    """
     for extension in _EXTENSION.finditer(text, start, end + _NAME_CHARS_MAX):
         before = _text_before(text, extension.start(), _NAME_CHARS_MAX)
         outside = before.rstrip(_NAME_CHARS)  # what precedes the name
@@ -81,8 +90,11 @@ def _chunk_names(before: str, separator: str, hashes: str, suffix: str) -> Itera
 
 
 def _resolved(path: str, name: str) -> list[str]:
-    """Return where a name may be. Bundlers write some relative to a base, which is above the document."""
-    if name.startswith(("http:", "https:", "//")):  # another host may be a CDN in front of this one
+    """Return the absolute paths that a name in the document at `path` may mean.
+
+    There may be several, because bundlers write some names relative to a base folder above the document, which is not known.
+    """
+    if name.startswith(("http:", "https:", "//")):  # Only the path is kept, since the other host may be a CDN for this site.
         return ["/" + name.split("/", 3)[-1]]
     folder = path[: path.rindex("/") + 1]
     bases = [folder]

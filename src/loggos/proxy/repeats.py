@@ -1,4 +1,9 @@
-"""Decides where a request may go after a replica, the *suspect*, has received it and dropped the connection.
+"""Decides where the reverse proxy may repeat a request after a replica, the *suspect*, has received it and dropped the
+connection.
+
+A *replica* is one running copy of a service. The cluster reports its state: it is *published* while it may get requests,
+*draining* while it is being stopped on purpose, and *silent* if its node does not respond. The proxy *ejects* a replica to which
+it cannot connect. A *fixed route* has static addresses, about which the cluster reports nothing.
 
 The request may have crashed the suspect, so its repeat must spare one replica, the *reserve*. A replica can be the reserve only
 if it accepts a connection at that moment, and has no unanswered repeat. So neither several copies of the request nor crashes that
@@ -11,10 +16,10 @@ request besides a reserve, the request waits for evidence:
 |------------------------------------------------------|--------------------------------|-----------------------|
 | the suspect accepts a connection                     | it has survived, or restarted  | to the suspect        |
 | its node is silent                                   | the node is lost               | to the last replica   |
-| it was draining                                      | the fleet has stopped it       | to the last replica   |
+| it was draining                                      | it was stopped on purpose      | to the last replica   |
 | its live node has unpublished it                     | it has crashed                 | nowhere               |
 | none of these within `crash_report_s`                | the node is lost               | to the last replica   |
-| the same on a fixed route, but its host refuses      | it has crashed                 | nowhere               |
+| none in that time, and a fixed route's host refuses  | it has crashed                 | nowhere               |
 
 The time limit is needed because a cluster without a quorum lists no node as silent. A fixed route has no node to report a crash.
 """
@@ -32,7 +37,8 @@ if TYPE_CHECKING:
     from loggos.proxy.settings import Settings
     from loggos.proxy.upstream import Upstream, UpstreamConnection
 
-COPY_SCAN_MAX: Final = 128  # of a replica's oldest requests, which bounds the cost of repeating thousands at once
+# `_runs_copy` examines only this many of a replica's oldest requests, which bounds the cost of repeating thousands at once.
+COPY_SCAN_MAX: Final = 128
 
 
 class LastReplicaError(Exception):
@@ -51,9 +57,13 @@ class Suspect:
         self._until_s = now_s + settings.crash_report_s
 
     async def clearance(self, request: Request, tried: tuple[str, ...]) -> UpstreamConnection | tuple[str, ...]:
-        """Wait until `request`, which has failed at the addresses `tried`, may be repeated. Raises LastReplicaError.
+        """Wait until `request`, which has failed at the addresses `tried`, may be repeated, and return where it may go.
 
-        Return a connection to the suspect, or else the addresses to spare. The caller must send the request without a pause.
+        - A connection: the suspect has survived, and gets the request on that connection.
+        - A tuple with the reserve's address: any other replica may get the request.
+        - An empty tuple: no replica has to be spared.
+
+        The caller must send the request without a pause. Raises LastReplicaError if the request must not be repeated.
         """
         replica = self.replica
         while True:
@@ -61,6 +71,7 @@ class Suspect:
             await asyncio.sleep(self._settings.tick_s)
             if reserve := await self._find_reserve(request, tried):
                 return (reserve.address,)
+            # No other replica exists that the repeat could crash.
             if all(address == replica.address for address in self._service.usable):
                 return ()
             if not replica.is_published:
@@ -82,7 +93,11 @@ class Suspect:
                 return ()
 
     async def _find_reserve(self, request: Request, tried: tuple[str, ...]) -> Upstream | None:
-        """Return a reserve, if another replica is left for the request. The address breaks ties, so that proxies agree."""
+        """Return a reserve, or None unless there is both a reserve and another replica for the request.
+
+        A replica that runs no copy of the request is preferred. The address breaks ties, so that all proxies spare the same
+        replica.
+        """
         service = self._service
         checked: set[Upstream] = set()
         while True:

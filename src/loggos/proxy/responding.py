@@ -1,10 +1,16 @@
-"""The stage *respond*: a response's way from the replica's connection to the client.
+"""The reverse proxy's stage *respond*: carries a response from the replica's connection to the client.
 
-The head is rebuilt, and the body is decoded, perhaps compressed, and framed for the client. If no replica has a requested asset,
-the client may get a copy from asset_copies.py.
+A *replica* is one running copy of a service, to which the proxy forwards requests. An *exchange* is one request with its
+response. An *attempt* sends the request to one replica, over the `upstream` connection. A *head* is the first line of an HTTP
+message with its header fields.
 
-Whatever the client can take is written at once. Once it takes no more, the rest goes to a backlog, so that the attempt ends when
-the replica has sent everything. The exchange ends when the backlog is empty. Without a backlog, the replica waits for the client.
+The head is rebuilt, and the body is decoded, perhaps compressed, and framed for the client. If the replica lacks a requested
+*asset* (a static file such as a script), a replica of another version of the service is asked, or the client gets a *copy* that
+the proxy has kept from an earlier version.
+
+Whatever the client can take is written at once. Once it takes no more, the rest goes to a *backlog*, a buffer in memory and on
+disk. So the attempt ends when the replica has sent everything, and the exchange ends when the backlog is empty. If the response
+may not be buffered, the replica waits for the client.
 """
 
 from __future__ import annotations
@@ -30,7 +36,7 @@ if TYPE_CHECKING:
     from loggos.proxy.encoders import Encoder
     from loggos.proxy.exchange import Exchange
 
-_DOT: Final = ord(".")  # a number is found faster than b"."
+_DOT: Final = ord(".")  # An asset's path has a dot. Searching bytes for a number is faster than searching for b".".
 
 
 class _HasCopyError(Exception):
@@ -41,7 +47,7 @@ class _HasCopyError(Exception):
 
 
 class Responder:
-    """The response of one exchange. `answered_s` is when it began, unless it arrived in one piece."""
+    """Forwards the response of one exchange. `answered_s` is when the response began, or 0 if it arrived in one piece."""
 
     __slots__ = (
         "_backlog", "_encoder", "_encoding", "_encoding_bytes", "_exchange", "_head_start", "_is_chunking", "_pieces",
@@ -50,15 +56,15 @@ class Responder:
 
     def __init__(self, exchange: Exchange) -> None:
         self.answered_s = 0.0
-        self.sent_bytes = 0  # of the body
+        self.sent_bytes = 0  # the bytes of the body, for the access log
         self._exchange = exchange
-        self._head_start = b""
-        self._is_chunking = False
+        self._head_start = b""  # the received part of an incomplete head
+        self._is_chunking = False  # whether the client gets the body in chunked encoding
         self._encoder: Encoder | None = None
         self._encoding: asyncio.Task[None] | None = None
-        self._encoding_bytes = 0  # of a piece that the thread has. The replica is not read meanwhile.
+        self._encoding_bytes = 0  # the size of the piece that the compression thread has. The replica is not read meanwhile.
         self._backlog: Backlog | None = None
-        self._pieces: Iterator[tuple[bytes, bytes]] | None = None  # of an asset's copy
+        self._pieces: Iterator[tuple[bytes, bytes]] | None = None  # the unsent (head, body) pieces of an asset's copy
 
     def held_bytes(self) -> int:
         """Return about how much memory the response's bytes take."""
@@ -99,7 +105,7 @@ class Responder:
 
     def received(self, data: bytes) -> None:
         """Forward bytes from the replica to the client."""
-        if self._encoding_bytes:  # the last bytes of a connection that has failed
+        if self._encoding_bytes:  # Reading is paused, so these can only be the last bytes of a connection that has failed.
             return
         exchange = self._exchange
         head = b""
@@ -109,7 +115,7 @@ class Responder:
             response = exchange.response
             content, rest = response.body.take(data) if response is not None else (b"", b"")
         except BadMessageError as error:
-            if head:  # it has not been sent yet
+            if head:  # The head has not been sent yet, so the client can still get an error response.
                 exchange.response = None
             exchange.fail(502, f"the replica's response is invalid: {error}")
             return
@@ -121,6 +127,7 @@ class Responder:
             return
         self.sent_bytes += len(content)
         is_done = response is not None and response.body.is_done
+        # A large piece is compressed in a thread, so that it does not block the event loop.
         if self._encoder is not None and len(content) > INLINE_BYTES_MAX:
             assert exchange.upstream is not None
             exchange.upstream.transport.pause_reading()
@@ -154,9 +161,10 @@ class Responder:
         return interim, b""
 
     def _begin_response(self, response: Response) -> bytes:
-        """Decide how the client learns where the response ends, and return the head for it.
+        """Adapt a final response to the service's settings, choose its framing, and return the head for the client.
 
-        Raises AssetMissingError and _HasCopyError.
+        Raises AssetMissingError if another replica is to be asked for an asset, and _HasCopyError if a copy is to be sent
+        instead.
         """
         exchange = self._exchange
         client = exchange.client
@@ -166,7 +174,7 @@ class Responder:
         assert replica is not None
         exchange.response = response
         exchange.sender.head_received(response, monotonic())
-        exchange.kept = None
+        exchange.kept = None  # No retry can follow, so the request's bytes are freed.
         if service.keeps_assets and _DOT in request.target:
             copy = client.proxy.router.assets.take_response(service.name, request, response, replica.address)
             if copy is not None:
@@ -199,6 +207,7 @@ class Responder:
         return response.rebuilt(CHUNKED + connection if self._is_chunking else connection)
 
     async def _deliver_encoded(self, content: bytes, is_done: bool, is_reusable: bool) -> None:
+        """Compress a piece in the thread, resume reading from the replica, and deliver the result."""
         assert self._encoder is not None
         client = self._exchange.client
         content = await client.proxy.compression.encode(self._encoder, content, is_done)
@@ -223,7 +232,7 @@ class Responder:
             now_s = monotonic()
             exchange.response_read(now_s, response.status, is_reusable)
             exchange.finish(now_s, response.status)
-        elif exchange.tunnel_s and head:
+        elif exchange.tunnel_s and head:  # This head has accepted a WebSocket.
             client.advance()  # the client may have sent its first frames already
         else:
             if response is not None and not self.answered_s:
@@ -244,7 +253,8 @@ class Responder:
         self._send_backlog()
 
     def _send_backlog(self) -> None:
-        """Give the client as much of the backlog as it takes, and then finish or read on."""
+        """Give the client as much of the backlog as it takes. Then finish the exchange if the whole response has been delivered.
+        """
         exchange = self._exchange
         backlog = self._backlog
         client = exchange.client
@@ -259,7 +269,7 @@ class Responder:
                 break
             client.write(b"", as_chunks(piece, False) if self._is_chunking else piece)
             client.extend_deadline()
-        if backlog.size_bytes or exchange.sender.answered_by is None:
+        if backlog.size_bytes or exchange.sender.answered_by is None:  # `answered_by` is None while the replica still sends.
             self._pace_replica()
             return
         if self._is_chunking:
@@ -268,7 +278,7 @@ class Responder:
 
     def _continue_backlog(self) -> None:
         self._send_backlog()
-        self._exchange.client.proxy.budget.spend(PIECE_BYTES)  # it may have come from the disk
+        self._exchange.client.proxy.budget.spend(PIECE_BYTES)  # A piece from the disk adds to the proxy's memory.
 
     def _send_copy(self, copy: Copy) -> None:
         """Send a copy in place of a response that lacks the asset. The attempt does not count for its replica."""
@@ -289,7 +299,7 @@ class Responder:
         self.client_drained()
 
     def _pace_replica(self) -> None:
-        """Read from the replica if, and only if, there is a place for its bytes."""
+        """Read from the replica only while the client or the backlog can take its bytes, and no piece is being compressed."""
         exchange = self._exchange
         backlog = self._backlog
         if exchange.upstream is None:
@@ -302,7 +312,10 @@ class Responder:
             exchange.upstream.transport.pause_reading()
 
     def _may_buffer(self) -> bool:
-        """Return whether more of a response is to come that may be read ahead of the client. A tunnel has a `body`."""
+        """Return whether more of the response is to come, and may be read into a backlog.
+
+        That excludes an exchange whose client is still sending, as on a WebSocket, and a *live* response such as an event stream.
+        """
         exchange = self._exchange
         response = exchange.response
         if response is None or response.body.is_done or exchange.upstream is None or exchange.body is not None:

@@ -1,14 +1,20 @@
-"""Steers an application's requests while several of its revisions serve (docs/decisions/releases.md).
+"""Steers requests in the reverse proxy during a *rollout*, while several revisions of a service serve.
+
+A *replica* is one running copy of a service, to which the proxy forwards requests. A replica is *published* while it may get
+further requests, and *ejected* while the proxy cannot connect to it. Before a replica stops, it *drains*: it is unpublished, and
+finishes its requests. A *listing* is the cluster's report of a service's replicas. A *trial* compares the failures of the latest
+revision with those of the earlier ones, to decide whether the rollout continues.
 
 A *revision* is one version of a service, and its *rank* is its position among those that serve, from 0 for the earliest. An
 *asset* is a static file, such as a script. The rules:
 
 - A visitor moves only forwards. A response of a later revision sets a cookie, which keeps its visitor off the earlier ones.
-- That alone would soon bring all visitors to the first replica of the latest revision. So while the visitors that it has make
-  more than its share of the requests, it gets no others.
-- Neither rule holds requests on replicas that fail clearly more than the rest. This also gives a trial its baseline.
+- That alone would soon bring all visitors to the first replica of the latest revision. So while that revision's own visitors
+  make more than its share of the requests (its share of the replicas), it gets no further visitors.
+- Neither rule holds requests on replicas that fail clearly more than the rest. So the other revision gets requests for a trial.
 - A request for an asset that one revision lacks goes to the next, whether or not it has a cookie.
-- The last replica of a revision whose assets the others may lack is held for a moment of its drain, for those requests only.
+- The last replica of a revision whose assets the others may lack is *held*: its drain is prolonged for a moment, during which
+  it gets only the requests for such assets.
 """
 
 from __future__ import annotations
@@ -27,19 +33,23 @@ if TYPE_CHECKING:
     from loggos.proxy.routing import Service
     from loggos.proxy.upstream import Upstream
 
-COOKIE_S: Final = 1_800  # longer than nearly any rollout
-EXCESS_MIN: Final = 5  # requests beyond its share, from which the latest revision gets no further visitors
-EXCESS_MAX: Final = 50  # so that it gets some again soon after its own have left
+COOKIE_S: Final = 1_800  # The cookie's lifetime is longer than nearly any rollout.
+EXCESS_MIN: Final = 5  # With this many requests beyond its share, the latest revision gets no further visitors.
+EXCESS_MAX: Final = 50  # The excess is capped, so that the revision gets visitors again soon after its own have left.
 # Replicas fail clearly more than others with at least BAD_MIN bad requests, whose share is FAILURE_FACTOR times that of the
 # others, plus MARGIN. That is the least that can fail a trial (fleet/rules/trials.py).
 BAD_MIN: Final = 3
 FAILURE_FACTOR: Final = 2
 MARGIN: Final = 0.05
-PATH_BYTES_MAX: Final = 512  # of the end of a path, which is all that is examined
+PATH_BYTES_MAX: Final = 512  # Only this many bytes at the end of a path are examined.
 
 _ABSENT: Final = (404, 410)
-_DIVERTED: Final = (301, 302, 303, 307, 308, 401, 403)  # by a catch-all route, or by a sign-in that only existing files pass
+# For a hashed asset, these statuses also show that the file is missing: the request has fallen through to a catch-all route, or
+# to a sign-in that existing files bypass.
+_DIVERTED: Final = (301, 302, 303, 307, 308, 401, 403)
+# The fields with which an application addresses a CDN or nginx directly.
 _FOR_SHARED_CACHES: Final = re.compile(rb"^(?:surrogate-control|[\w-]+-cache-control|x-accel-expires):", re.MULTILINE)
+# A directive of Cache-Control with a lifetime above 0.
 _LIFETIME: Final = re.compile(rb'(?:max-age|s-maxage|stale-[a-z-]+)="?0*[1-9]')
 
 
@@ -68,15 +78,19 @@ class Rollout:
         self.revisions: tuple[int, ...] = ()
         self.cookie = b"loggos-release-%08x" % crc32(service.label)  # several services may share a host
         self.suppliers: set[int] = set()  # the revisions that had an asset which another lacked
-        self.starting: set[int] = set()  # those with a replica that is not ready
+        self.starting: set[int] = set()  # the revisions with a replica that is not ready yet
         self._service = service
-        self._hold_s = hold_s
+        self._hold_s = hold_s  # for how long a draining replica is held
         self._held_until_s: dict[Upstream, float] = {}
-        self._counts: dict[Upstream, _Counts] = {}  # of the usable replicas, when these last changed
+        self._counts: dict[Upstream, _Counts] = {}  # each usable replica's totals when the set of usable replicas last changed
         self._excess = 0.0  # by how many requests the latest revision's own visitors have exceeded its share
 
     def update(self, replicas: Sequence[Replica], now_s: float) -> None:
-        """Take up a listing. The service's `usable` is up to date, but it has yet to unpublish the other replicas."""
+        """Apply a listing's replicas.
+
+        The service calls this after updating its `usable` addresses, but before it marks the other replicas as unpublished. So a
+        replica that has just begun to drain can still be recognised.
+        """
         if not self.revisions:
             self.suppliers = set()
             self._excess = 0.0
@@ -103,12 +117,16 @@ class Rollout:
         self._held_until_s = held_until_s
 
     def _is_needed(self, leaving: Replica, staying: Sequence[Replica]) -> bool:
-        """Return whether only this replica may have its revision's assets. One that started earlier cannot have got them."""
+        """Return whether a draining replica may be the only source of its revision's assets.
+
+        It must be the revision's last replica. Also, the revision must have supplied an asset that another lacked, or a staying
+        replica must have started earlier (it has a lower task id), and so cannot have been given these assets.
+        """
         is_last = all(each.revision != leaving.revision for each in staying)
         return is_last and (leaving.revision in self.suppliers or any(each.task < leaving.task for each in staying))
 
     def held(self, now_s: float) -> list[Upstream]:
-        """Return the draining replicas that may still get a request. The proxy reports them as busy (safety rule F8)."""
+        """Return the draining replicas that may still get a request. The proxy reports them as busy, so they are not stopped."""
         return [each for each, until_s in self._held_until_s.items() if now_s < until_s]
 
     def usable(self, excluded: Sequence[str] = ()) -> list[Upstream]:
@@ -120,7 +138,10 @@ class Rollout:
         return self.revisions.index(revision) if revision in self.revisions else 0
 
     def allowed(self, seen: int, candidates: list[Upstream]) -> list[Upstream]:
-        """Count the request of a visitor whose cookie names the revision `seen`, and return its candidates."""
+        """Count a request, and return the `candidates` that it may go to by the first three rules above.
+
+        `seen` is the revision in the visitor's cookie, or 0 without a cookie.
+        """
         visitor_rank = self.rank(seen)
         top_rank = max((self.rank(each.revision) for each in candidates), default=0)
         latest = [each for each in candidates if self.rank(each.revision) == top_rank]
@@ -129,6 +150,7 @@ class Rollout:
             return candidates
         has_seen_latest = visitor_rank >= top_rank
         self._count_excess(has_seen_latest, latest_share=len(latest) / len(candidates))
+        # A sticky service keeps each visitor on one replica, and turning visitors away from the latest revision would move them.
         is_sticky = self._service.sticky is not None or self._service.policy in STICKY_POLICIES
         is_latest_full = self._excess >= EXCESS_MIN and not is_sticky
         if is_latest_full and not has_seen_latest and not self._fails_more(earlier, latest):
@@ -139,12 +161,14 @@ class Rollout:
         return candidates
 
     def _count_excess(self, has_seen_latest: bool, latest_share: float) -> None:
-        """Count a request. Each one entitles the latest revision to its share, and one of its own visitors uses a whole one."""
+        """Update the excess for one request: subtract the latest revision's share, and add 1 if its own visitor sent the request.
+        """
         used = 1 if has_seen_latest else 0
         excess = max(self._excess + used - latest_share, 0)
         self._excess = min(excess, EXCESS_MAX)
 
     def _fails_more(self, replicas: list[Upstream], others: list[Upstream]) -> bool:
+        """Return whether `replicas` have recently failed clearly more than the `others`."""
         counts = self._recent_counts(replicas)
         return counts.bad >= BAD_MIN and counts.bad_share >= FAILURE_FACTOR * self._recent_counts(others).bad_share + MARGIN
 
@@ -159,7 +183,8 @@ class Rollout:
 
 
 class Visit:
-    """One request during a rollout. `is_miss` says that the last response showed its replica to lack the asset."""
+    """The steering of one request during a rollout. `is_miss` says that the last response showed its replica to lack the asset.
+    """
 
     __slots__ = ("_is_asset", "_is_secure", "_lacking", "_path", "_rollout", "_seen", "has_waited", "is_miss")
 
@@ -171,7 +196,7 @@ class Visit:
         found = re.search(rb"[ ;]%b=([0-9]{1,9})\b" % rollout.cookie, cookies_of(request))
         self._seen = int(found[1]) if found else 0  # the revision in the visitor's cookie
         self._lacking: set[int] = set()  # the revisions without the asset
-        self.has_waited = False
+        self.has_waited = False  # The request has waited for a starting replica, which it does only once.
         self.is_miss = False
 
     def held_replica(self, now_s: float, excluded: Sequence[str]) -> Upstream | None:
@@ -187,10 +212,15 @@ class Visit:
         return tuple(each.address for each in candidates if each not in wanted) if wanted else ()
 
     def _unasked(self, replicas: list[Upstream]) -> list[Upstream]:
+        """Return the reachable replicas whose revision is not known to lack the asset."""
         return [each for each in replicas if each.revision not in self._lacking and not each.is_ejected]
 
     def should_wait(self, now_s: float, excluded: Sequence[str]) -> bool:
-        """Return whether the request needs a replica that is starting. Another node's proxy may already know that it is ready."""
+        """Return whether the request should wait a moment for a replica that is listed as starting.
+
+        Another node's proxy may already have sent this visitor to that replica. The signs are a hashed asset (one with a content
+        hash in its name) that all other revisions lack, or a cookie that names a later revision than any usable one.
+        """
         rollout = self._rollout
         if self.has_waited or not rollout.starting:
             return False
@@ -201,11 +231,14 @@ class Visit:
         return self._seen in rollout.starting and all(rollout.rank(each.revision) < rank for each in rollout.usable())
 
     def _can_continue(self, now_s: float, excluded: Sequence[str]) -> bool:
-        """Return whether a revision can be asked for the asset that has not been."""
+        """Return whether a replica is left whose revision has not been asked for the asset yet."""
         return bool(self._unasked(self._rollout.usable(excluded)) or self.held_replica(now_s, excluded))
 
     def take_response(self, response: Response, revision: int, now_s: float, tried: Sequence[str]) -> None:
-        """Add the cookie to the head of a revision's response, if it is due. Raises AssetMissingError."""
+        """Examine a revision's response. Unless it is for an asset, add the cookie if the revision is later than the visitor's.
+
+        Raises AssetMissingError if the response lacks the asset and another revision can be asked.
+        """
         rollout = self._rollout
         if not self._is_asset:
             if rollout.rank(revision) > rollout.rank(self._seen) and make_private(response):
@@ -249,9 +282,11 @@ def _bad_requests(replica: Upstream) -> int:
 
 
 def make_private(response: Response) -> bool:
-    """Keep a response out of shared caches and return True, unless it failed or the application wants it there.
+    """Mark a response as private, so that a cookie can be added without a shared cache storing it, and return True.
 
-    A cache may also store a response that names no lifetime (RFC 9111, section 4.2.2), and a 304 changes a stored one.
+    Return False and change nothing for an error, for a response that the application wants cached, and for a 304, which would
+    change a stored response. A response that names no lifetime needs the mark too, since a cache may store it (RFC 9111, section
+    4.2.2).
     """
     lines = response.fields.lines
     text = b"".join(lines).lower()

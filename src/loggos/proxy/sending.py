@@ -1,12 +1,18 @@
-"""The stage *send*: the choice of a replica, the attempts, and what they count for their replicas.
+"""The reverse proxy's stage *send*: chooses a replica for a request, sends the request, and retries it.
+
+A *replica* is one running copy of a service, to which the proxy forwards requests. An *exchange* is one request with its
+response. An *attempt* sends the request to one replica, and counts as that replica's success or failure. A *head* is the first
+line of an HTTP message with its header fields. A replica is *published* while it may get further requests, and *ejected* while
+the proxy cannot connect to it. Its node is *silent* while the cluster gets no heartbeats from it.
 
 A request is tried on another replica as long as the client has seen nothing of a final response, and:
 
 - no replica has received any of it, whatever its method; or
 - it is idempotent (RFC 9110, section 9.2.2), small enough to have been kept, and only one replica has received it.
-  repeats.py decides which replica may get it then.
+  That replica is then a *suspect*, which the request may have crashed, so the repeat is kept away from one healthy replica.
 
-During a rollout, rollout.py narrows the choice, and a request for an asset that one revision lacks is sent to another.
+During a *rollout*, several *revisions* (versions) of the service run at once. A `Visit` then narrows the choice, and a request
+for an *asset* (a static file) that one revision lacks is sent to another.
 
 Every attempt passes `_begin_attempt` and `end_attempt`. One that gets the head of a final response passes `head_received`.
 """
@@ -34,10 +40,12 @@ _NO_REPLICA: Final = "the service has no ready replica"
 
 
 class Sender:
-    """The attempts of one exchange. `replica` is that of the present attempt, which began at `attempt_s`.
+    """Makes the attempts of one exchange. `replica` is the target of the present attempt, which began at `attempt_s`.
 
-    `answered_by` is set once a replica's response has been read to its end. No attempt follows then. admit.py sets `page` for a
-    request that it counts, and `queued_s` for one that it holds.
+    `answered_by` is set once a replica's response has been read to its end. No attempt follows then.
+
+    The service's admission control, which queues requests while the replicas are full, sets three attributes. `page` is the group
+    of paths under whose limit the request is counted. `is_queued` and `queued_s` say whether it waits, and since when.
     """
 
     __slots__ = (
@@ -49,7 +57,7 @@ class Sender:
         self.replica: Upstream | None = None
         self.attempt_s = now_s
         self.answered_by: Upstream | None = None
-        self.is_server_error = False  # that response counts as a failure
+        self.is_server_error = False  # whether the response of `answered_by` counts as a failure
         self.page: Page | None = None
         self.is_queued = False
         self.queued_s = 0.0
@@ -82,6 +90,7 @@ class Sender:
         replica = self.choose(now_s, self._tried + spared)
         if replica is None:
             exchange.fail(503, _NO_REPLICA)
+        # Admission control sets `page`, so only the first attempt passes through it.
         elif self.page is None and exchange.IS_LIMITED and service.admission.is_on:
             service.admission.admit(exchange, replica, now_s)
         else:
@@ -96,10 +105,13 @@ class Sender:
             exchange.fail(503, _NO_REPLICA)
             return
         self.send_to(replica, now_s)
-        exchange.client.advance()  # with the rest of the body, and with a deadline for the replica
+        exchange.client.advance()  # This forwards the rest of the body, and starts the replica's timeout.
 
     def candidates(self, chosen: Upstream) -> tuple[str, ...]:
-        """Return the addresses at which the request may wait, given its first choice, or () if any will do."""
+        """Return the addresses of the replicas that a queued request may go to, or () if any will do.
+
+        With sticky sessions, only the replica that was `chosen` first will do.
+        """
         service = self._exchange.service
         has_cookie = service.sticky is not None and service.sticky.replica_for(self._exchange.request, ()) is not None
         if has_cookie or service.policy in STICKY_POLICIES:
@@ -125,6 +137,7 @@ class Sender:
         return None if endpoint is None else service.replicas[endpoint.name]
 
     async def _send_after_listing(self) -> None:
+        """Wait until this proxy can have learned that a starting replica is ready, and then choose again."""
         await asyncio.sleep(self._exchange.client.settings.listing_lag_s)
         self._task = None
         now_s = self._exchange.asked_s = monotonic()
@@ -152,6 +165,7 @@ class Sender:
             exchange.service.admission.attempt_began(exchange, replica, self.page, now_s)
 
     async def _connect(self, replica: Upstream) -> None:
+        """Open a connection for the present attempt. The timeout is short while another replica is left to try."""
         exchange = self._exchange
         if not exchange.client.proxy.find_descriptor():
             self._task = None
@@ -170,19 +184,20 @@ class Sender:
         self._connected(connection)
 
     def _connected(self, connection: UpstreamConnection) -> None:
+        """Send the request on a fresh connection, and let the client continue with the body."""
         if connection.transport.is_closing():
             self._retry(502, "the replica closed the connection", may_retry=True)
             return
         exchange = self._exchange
         self._deliveries += 1
         exchange.send_on(connection)
-        connection.deliver_greeting()
+        connection.deliver_greeting()  # This forwards what the replica has sent before it got the request.
         if exchange.client.is_blocked and exchange.upstream is connection:
             exchange.responder.client_blocked()
         exchange.client.advance()
 
     def head_received(self, response: Response, now_s: float) -> None:
-        """Take the head of the attempt's final response, before the client gets it. Raises AssetMissingError."""
+        """Report the head of the attempt's final response to admission control and the rollout. Raises AssetMissingError."""
         exchange = self._exchange
         replica = self.replica
         page = self.page
@@ -191,13 +206,14 @@ class Sender:
             admission = exchange.service.admission
             if not admission.gate.answered_quickly(exchange, page, now_s - self.attempt_s, now_s):
                 admission.answered_slowly(exchange, replica, page, now_s)
+            # A WebSocket or an event stream may stay open for hours, so it stops counting towards the concurrency limit.
             if response.status == 101 or (not response.is_sized and response.is_live):
                 admission.stream_began(exchange, replica)
         if self._visit is not None:
             self._visit.take_response(response, replica.revision, now_s, self._tried)
 
     def count_tunnel(self, now_s: float) -> None:
-        """Count the handshake as the attempt's latency, and the tunnel as load on its replica for as long as it is open."""
+        """Count a WebSocket's handshake as the attempt's latency, and the open WebSocket as load on its replica."""
         assert self.replica is not None
         balancer = self._exchange.service.balancer
         balancer.finished(self.replica.address, now_s, now_s - self.attempt_s, ok=True)
@@ -214,7 +230,8 @@ class Sender:
             connection.replica.keep_idle(connection, now_s)
             if exchange.client.is_blocked:
                 connection.transport.resume_reading()
-        is_unsupported = response.status == 501 and exchange.service.bucket  # S3's answer to a client's mistake, even unsigned
+        # An S3 bucket answers an unsupported request with 501, even an unsigned one. That is the client's fault, not a failure.
+        is_unsupported = response.status == 501 and exchange.service.bucket
         is_miss = self._visit is not None and self._visit.is_miss
         ok = None if exchange.tunnel_s or is_unsupported or is_miss else response.status < 500
         self.answered_by = self.replica
@@ -240,13 +257,15 @@ class Sender:
         if self._suspect is not None:
             replica.repeats.discard(exchange)
         if not exchange.started_s:
-            pass  # a probe
+            pass  # A monitoring probe has no `started_s`, and is not counted.
         elif ok:
             replica.succeeded += 1
         elif ok is False:
             replica.failed += 1
+        # The client left after a long wait. A wait beyond UNANSWERED_S has already been counted by the replica's own check.
         elif ABANDONED_S <= exchange.waited_s(now_s) < UNANSWERED_S:
             replica.unanswered += 1
+        # A replica may report its load in a header field, for the balancer.
         load = exchange.response.fields.held.get(LOAD_FIELD) if exchange.response is not None else None
         report = parse_report(load.decode("latin-1")) if load else None
         latency_s = (exchange.tunnel_s or now_s) - self.attempt_s
@@ -255,7 +274,7 @@ class Sender:
     # --- further attempts -------------------------------------------------------------------------------------------------------
 
     def ask_another_revision(self) -> None:
-        """Discard a response that lacks an asset. The attempt counts neither for its replica nor for the objective."""
+        """Discard a response that lacks an asset, and send the request again. The attempt counts as neither failed nor slow."""
         exchange = self._exchange
         now_s = monotonic()
         self.end_attempt(now_s, ok=None)
@@ -266,8 +285,11 @@ class Sender:
         self.send(now_s)
 
     def _connect_failed(self, replica: Upstream, *, is_last: bool, has_timed_out: bool) -> None:
-        """Try another replica. One that only missed the short timeout may be merely busy, and is tried again at the end."""
-        is_hopeless = is_last and replica.is_published  # an unpublished one may have a successor that has not been tried
+        """Try another replica, or fail if none is left. `is_last` says that all other replicas have been tried.
+
+        A replica that only missed the short timeout may be merely busy, so it is tried again at the end.
+        """
+        is_hopeless = is_last and replica.is_published  # An unpublished replica may have an untried successor.
         if has_timed_out and not is_last:
             self._hurried = replica.address
         elif is_hopeless and self._hurried:
@@ -294,6 +316,7 @@ class Sender:
             self._retry(502, "the replica's node is silent", may_retry=True)
 
     def _is_repeatable(self) -> bool:
+        """Return whether the request may be sent again, by the rules at the top of this file."""
         exchange = self._exchange
         request = exchange.request
         # A conditional write to a bucket that took effect would get 412 the second time.
@@ -302,6 +325,8 @@ class Sender:
         return is_harmless and exchange.kept is not None
 
     def _retry(self, status: int, reason: str, *, may_retry: bool) -> None:
+        """End the present attempt as failed, and begin another. If none is allowed, fail the exchange with `status` and `reason`.
+        """
         assert self.replica is not None
         exchange = self._exchange
         self._tried += (self.replica.address,)
@@ -314,11 +339,13 @@ class Sender:
         if self._suspect is None:
             self.send(now_s)
             return
-        exchange.silence_s = exchange.service.silence_s + exchange.client.settings.crash_report_s  # no replica's fault
+        # The wait for evidence about the suspect is no replica's fault, so it is added to the timeout.
+        exchange.silence_s = exchange.service.silence_s + exchange.client.settings.crash_report_s
         exchange.client.extend_deadline()
         self._task = self._suspect.replica.spawn(self._repeat(self._suspect))
 
     async def _repeat(self, suspect: Suspect) -> None:
+        """Wait until a request that the suspect has dropped can be repeated safely, and then send it or fail it."""
         exchange = self._exchange
         try:
             cleared = await suspect.clearance(exchange.request, self._tried)
@@ -329,7 +356,7 @@ class Sender:
         self._task = None
         exchange.silence_s = exchange.service.silence_s
         exchange.client.extend_deadline()
-        if isinstance(cleared, tuple):
+        if isinstance(cleared, tuple):  # These are the addresses that the repeat must not go to.
             self.send(monotonic(), spared=cleared)
         else:  # a connection to the suspect, which has survived
             self._begin_attempt(suspect.replica, monotonic())

@@ -1,13 +1,17 @@
-"""Shifts a service's requests to one replica while `loggos plan measure` asks for it. Each request is still sent only once.
+"""Shifts a service's requests to one replica while `loggos plan measure` measures that replica's capacity with real traffic.
+
+A *replica* is one running copy of a service, to which the proxy forwards requests. Each request is still sent only once. The
+*agent* is the node's process that controls the measurement.
 
 A `Shift` from the node's agent names the replica and its share of the requests. It is a *lease*: it ends unless the agent renews
 it. A request is a *miss* if it fails or is later than the shift allows.
 
-The proxy protects its visitors by itself, because the measuring agent is a second away, or gone:
+The proxy protects its visitors by itself, because the agent reacts only after about a second, or may have failed:
 
 - While the replica has `in_flight_max` of this proxy's requests, further ones go to the others.
-- While more than `misses_share` of the measurement's requests have been bad at the replica, the service's policy decides.
-- It also decides from when the lease expires, for retries, and while the replica is ejected or unpublished.
+- While more than `misses_share` of the measurement's requests have been misses at the replica, the usual balancer chooses.
+- The usual balancer also chooses after the lease has expired, for retries, and while the replica is unreachable (ejected) or
+  out of service (unpublished).
 """
 
 from __future__ import annotations
@@ -28,23 +32,24 @@ if TYPE_CHECKING:
 
 
 class Shifter:
-    """Stands in for a service's balancer during one measurement, so that other requests pay nothing for it."""
+    """Wraps a service's balancer during one measurement, so that requests outside a measurement pay nothing for this feature."""
 
     def __init__(self, balancer: Balancer, upstreams: Mapping[str, Upstream], dice: Random, measurement: str) -> None:
-        self.shift = Shift(measurement, serial=-1, task=0, lease_ms=0)
+        self.shift = Shift(measurement, serial=-1, task=0, lease_ms=0)  # a placeholder that any real shift replaces
         self.started = balancer.started
         self._balancer = balancer
         self._upstreams = upstreams
         self._dice = dice
-        self._address = ""
-        self._until_s = 0.0
-        self._tunnels = 0  # at the replica, which are no queue
+        self._address = ""  # the address of the measured replica
+        self._until_s = 0.0  # when the lease expires
+        self._tunnels = 0  # the replica's open WebSockets, which do not count towards `in_flight_max`
         self._requests = 0
         self._misses = 0
-        self._ended: deque[tuple[float, float, bool]] = deque(maxlen=SHIFTED_MAX)  # each one's time, latency and success
+        # The end time, latency and success of each request at the replica that has not been reported yet.
+        self._ended: deque[tuple[float, float, bool]] = deque(maxlen=SHIFTED_MAX)
 
     def renew(self, shift: Shift, replicas: Sequence[Replica], now_s: float) -> None:
-        """Take up a listing's shift. Only a later serial extends the lease."""
+        """Apply the agent's current shift, and look up its replica. Only a higher serial number extends the lease."""
         if shift.serial > self.shift.serial:
             self.shift = shift
             self._until_s = now_s + shift.lease_ms / 1000
@@ -58,7 +63,7 @@ class Shifter:
         return self.shift.share > 0 and now_s < self._until_s and has_few_misses
 
     def steers_to(self, address: str, now_s: float) -> bool:
-        """Return whether it is loading the replica at `address`."""
+        """Return whether requests are being shifted to the replica at `address`."""
         return address == self._address and self.steers(now_s)
 
     def choose(self, now_s: float, key: bytes | None = None, avoid: Collection[str] = ()) -> Endpoint | None:
@@ -74,7 +79,11 @@ class Shifter:
         return self._balancer.choose(now_s, key, avoid=(self._address,))
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: LoadReport | None = None) -> None:
-        """Record the end of an attempt, like `Balancer.finished`. One whose client has left counts only if it was late."""
+        """Record the end of a request at the replica with the address `name`, like `Balancer.finished`.
+
+        `ok` is None if the request has neither succeeded nor failed, as when its client has left. It then counts only if it was
+        late.
+        """
         self._balancer.finished(name, now_s, latency_s, ok, report)
         is_late = latency_s > self.shift.latency_s
         if name == self._address and (ok is not None or is_late):

@@ -1,9 +1,13 @@
-"""Keeps a visitor on one replica, by a cookie that every node's proxy reads alike (docs/decisions/proxy.md).
+"""Sticky sessions: keeps a visitor on one replica, by a cookie that every node's reverse proxy reads alike.
 
-The cookie has a digest of the replica's task, and one of 256 groups. When the replica is gone, the whole value selects its
-successor by rendezvous hashing. So one visitor's concurrent requests move to the same replica, and the visitors spread over all.
+A *replica* is one running copy of a service, to which the proxy forwards requests. It is *ejected* while the proxy cannot connect
+to it. A *revision* is one version of the service, and a later revision has a higher *rank*.
 
-The digest is not of the replica's address, because that could be reversed by trying all addresses.
+The cookie has the replica's *token*, which is a digest of its task id, and one of 256 *groups*, which are assigned in turn. When
+the replica is gone, the whole value selects its successor by rendezvous hashing. So one visitor's concurrent requests move to the
+same replica, and the groups spread the visitors over all replicas (docs/decisions/proxy.md).
+
+The token is not a digest of the replica's address, because that could be reversed by trying all addresses.
 """
 
 from __future__ import annotations
@@ -23,8 +27,8 @@ if TYPE_CHECKING:
     from loggos.proxy.routing import Service
     from loggos.proxy.upstream import Upstream
 
-_TOKEN_CHARS: Final = 16  # of a replica's digest, in hexadecimal
-_GROUP_CHARS: Final = 2  # of the group, which follows it in the cookie
+_TOKEN_CHARS: Final = 16  # the hexadecimal digits of a token
+_GROUP_CHARS: Final = 2  # the hexadecimal digits of the group, which follows the token in the cookie
 
 
 class Sticky:
@@ -39,10 +43,7 @@ class Sticky:
         self._by_token: dict[bytes, Upstream] = {}
 
     def update(self, replicas: Sequence[Replica]) -> None:
-        """Compute the replicas' tokens, once the service has taken up their listing.
-
-        A token is a digest of the replica's task. One of its address would reveal that, since addresses are few.
-        """
+        """Compute the tokens of the usable replicas. The service calls this after it has applied a change of its replicas."""
         tasks = {each.address: each.task for each in replicas if each.is_published}
         usable = self._service.rollout.usable()
         self._tokens = {each: _digest(b"%b %d" % (self._service.label, tasks[each.address])) for each in usable}
@@ -57,20 +58,24 @@ class Sticky:
         return max(others, key=lambda each: _digest(value + self._tokens[each]), default=None)
 
     def mark(self, request: Request, response: Response, replica: Upstream, is_https: bool) -> None:
-        """Add the cookie to a replica's response, if the visitor has no other replica to return to."""
+        """Add a cookie for `replica` to its response, unless the visitor's cookie names a replica that is still suitable."""
         _, named = self._read(request)
         rank = self._service.rollout.rank
-        if named is not None and rank(named.revision) >= rank(replica.revision):  # a visitor never returns to an earlier one
+        # The cookie is replaced if a later revision has responded, because a visitor must never return to an earlier revision.
+        if named is not None and rank(named.revision) >= rank(replica.revision):
             return
         if replica not in self._tokens or asks_for_asset(request):
             return
+        # A shared cache must not store the cookie. `make_private` prevents that, or returns False if the response is to be
+        # cached.
         if response.status == 101 or make_private(response):
             value = b"%b%02x" % (self._tokens[replica], next(self._groups))
-            scope = b"None; Secure" if is_https else b"Lax"  # it grants nothing, and a frame in another site needs it too
+            # SameSite=None lets a frame in another site stay sticky too. That is safe, because the cookie grants no access.
+            scope = b"None; Secure" if is_https else b"Lax"
             response.fields.lines.append(b"Set-Cookie: %b=%b; Path=/; HttpOnly; SameSite=%b\r\n" % (self._cookie, value, scope))
 
     def _read(self, request: Request) -> tuple[bytes, Upstream | None]:
-        """Return the cookie's value or b"", and its replica if that takes requests."""
+        """Return the cookie's value or b"", and the replica that it names, or None if that replica is gone or ejected."""
         found = self._pattern.search(cookies_of(request))
         value = found[1] if found else b""
         named = self._by_token.get(value[:_TOKEN_CHARS])

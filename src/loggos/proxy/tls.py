@@ -1,10 +1,11 @@
-"""A client's TLS, which keeps no buffer between two callbacks.
+"""The reverse proxy's TLS layer between a client's socket and its HTTP connection, which keeps no buffer between two callbacks.
 
 OpenSSL's memory buffers never shrink, so a pair for each connection would be most of what an idle client holds. All connections
 therefore share one pair. The invariant: both buffers are empty whenever other code runs, including the application's protocol.
 Input is decrypted completely, since OpenSSL keeps an incomplete record itself, and output goes to the socket at once.
 
-`host/tls.py` cannot share its buffers, because it leaves input in them for delayed handshakes and paused protocols.
+Loggos's general TLS layer (host/tls.py) is not used here. It leaves input in its buffers while a handshake is delayed or a
+protocol is paused, so it cannot share them.
 """
 
 from __future__ import annotations
@@ -23,13 +24,14 @@ from loggos.proxy.memory import BUFFER_FACTOR, HANDSHAKE_BYTES, TLS_BYTES
 if TYPE_CHECKING:
     from loggos.proxy.server import Proxy
 
-OVERHEAD_BYTES_MAX: Final = 256 << 10  # that a client may send in a row without any data, as in a handshake
+# A client is disconnected once it has sent this many bytes in a row without any application data, as in an endless handshake.
+OVERHEAD_BYTES_MAX: Final = 256 << 10
 
 
 class ClientTls(asyncio.Transport, asyncio.Protocol):
-    """The protocol of a client's socket, and the transport of its connection.
+    """Acts as the asyncio protocol of a client's socket, and as the transport of the HTTP connection `_client`.
 
-    The connection exists before the handshake, so that the proxy's limits and timeouts cover that.
+    The HTTP connection is created before the handshake, so that the proxy's limits and timeouts also cover the handshake.
     """
 
     __slots__ = ("_client", "_has_ended", "_incoming", "_is_handshaking", "_outgoing", "_overhead_bytes", "_socket", "_tls")
@@ -40,8 +42,8 @@ class ClientTls(asyncio.Transport, asyncio.Protocol):
         self._client = ClientConnection(proxy, b"https")
         self._client.tls_bytes = TLS_BYTES
         self._is_handshaking = True
-        self._has_ended = False  # the client's input
-        self._overhead_bytes = 0
+        self._has_ended = False  # whether the client has ended its input
+        self._overhead_bytes = 0  # the bytes received since the last application data
 
     # --- as the protocol of the socket ------------------------------------------------------------------------------------------
 
@@ -69,6 +71,7 @@ class ClientTls(asyncio.Transport, asyncio.Protocol):
             self.eof_received()
         elif self._overhead_bytes > OVERHEAD_BYTES_MAX:
             client.abort()
+        # OpenSSL holds a partial handshake or record, which is charged to the proxy's memory budget.
         elif is_incomplete:
             openssl_bytes = HANDSHAKE_BYTES if self._is_handshaking else RECORD_BYTES
             kept_bytes = openssl_bytes + BUFFER_FACTOR * self._overhead_bytes
@@ -76,7 +79,11 @@ class ClientTls(asyncio.Transport, asyncio.Protocol):
             client.proxy.budget.spend(kept_bytes)
 
     def _decrypt(self, data: bytes) -> tuple[list[bytes], bool]:
-        """Return the text of each record, where b"" is the end, and whether OpenSSL waits for more. Raises SSLError."""
+        """Continue the handshake, and decrypt `data`. Raises SSLError.
+
+        Return the plaintext of each complete record, and whether OpenSSL is left with an incomplete record or handshake. A last
+        plaintext of b"" stands for the client's close_notify.
+        """
         incoming = self._incoming
         pieces: list[bytes] = []
         try:
@@ -96,6 +103,7 @@ class ClientTls(asyncio.Transport, asyncio.Protocol):
         return pieces, False
 
     def _switch_to_http2(self) -> None:
+        """Replace the unused HTTP/1.1 connection with one of HTTP/2, which the handshake has negotiated."""
         earlier = self._client
         earlier.proxy.connections.pop(earlier, None)
         self._client = Http2Connection(earlier.proxy, earlier.deadline_s)
@@ -110,7 +118,7 @@ class ClientTls(asyncio.Transport, asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._client.connection_lost(error)
-        del self._client  # it refers back to this transport
+        del self._client  # The connection refers back to this transport, so this breaks a reference cycle.
 
     def pause_writing(self) -> None:
         self._client.pause_writing()
@@ -126,7 +134,7 @@ class ClientTls(asyncio.Transport, asyncio.Protocol):
         records = []
         try:
             while True:
-                sent = self._tls.write(data[:STEP_BYTES])  # smaller blocks are cheaper to allocate
+                sent = self._tls.write(data[:STEP_BYTES])  # Encrypting in steps keeps the allocations small and cheap.
                 if sent >= len(data):
                     break
                 records.append(self._outgoing.read())
@@ -141,6 +149,7 @@ class ClientTls(asyncio.Transport, asyncio.Protocol):
             self._socket.write(self._outgoing.read())
 
     def _flush(self) -> None:
+        """Move what OpenSSL has written from the shared buffer to the socket."""
         records = self._outgoing.read()
         if not self._socket.is_closing():
             self._socket.write(records)

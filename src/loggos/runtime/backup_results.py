@@ -1,7 +1,8 @@
 """Records on the replicated log how users' backup commands and drills (trial restores of a database) have ended.
 
-Each repository of backups, which is named by its `location`, has one `Status` among the cluster's settings. A failure in it is
-shown as a problem until a later success of the same step.
+A *repository* is a place that stores backups, and is named by its `location`. Each has one `Status`, which is stored as a row of
+the cluster's settings. A *step* is an operation on a repository, such as backup, verify or prune. A step's failure in the status
+is shown to the operator as a problem until the same step succeeds. A repository may also have a *schedule* for automatic backups.
 """
 
 from __future__ import annotations
@@ -19,22 +20,25 @@ from loggos.base.state_machine import CommandRejectedError
 if TYPE_CHECKING:
     from loggos.runtime.running_node import RunningNode
 
-UNSCHEDULED_MAX: Final = 32  # statuses without a schedule, so that mistyped URLs never crowd out those of schedules
-_ATTEMPTS: Final = 5  # of a compare-and-set
+# The most statuses that are kept for repositories without a schedule, so that mistyped URLs cannot fill the settings.
+UNSCHEDULED_MAX: Final = 32
+_ATTEMPTS: Final = 5  # how often a compare-and-set is tried
 
 
 async def record_result(node: RunningNode, location: str, step: Step, result: Result) -> None:
-    """Record how a user's command has ended. Raises the same errors as `Proposer.propose`."""
+    """Record how a user's command has ended, if that is worth a write. Raises an error if the log does not accept the write."""
     if step is not Step.BACKUP and not any(each.location == location for each in node.backups.machine.backups):
-        return  # the repository is another cluster's
+        return  # This cluster has stored no backup there, so the repository is another cluster's.
     status = _status_of(node, location)
+    # `manual_warning` says what the last backup by a user's command lacked. The next backup replaces it.
     ends_problem = step in status.failures or (step is Step.BACKUP and status.manual_warning)
+    # A verification is always recorded. Another step's plain success is recorded only if it clears a problem.
     if step is Step.VERIFY or result.error or result.warning or ends_problem:
         await _change(node, location, lambda status: recorded(status, step, result, node.env.clock.wall_ms()))
 
 
 async def record_drill(node: RunningNode, location: str, database: str, drill: Drill) -> None:
-    """Record a drill that a user has run on one of this cluster's backups. Raises the same errors as `Proposer.propose`."""
+    """Record a drill that a user has run, unless its backup or database is not this cluster's. Raises like `record_result`."""
     drill = replace(drill, wall_ms=node.env.clock.wall_ms())
     for destination in node.backups.destinations():
         is_own_backup = destination.status.location == location and any(row.name == drill.backup for row in destination.backups)
@@ -43,6 +47,7 @@ async def record_drill(node: RunningNode, location: str, database: str, drill: D
 
 
 def _status_of(node: RunningNode, location: str) -> Status:
+    """Return a repository's stored status, or an empty status if it has none."""
     statuses = decoded_rows(node.settings.machine, STATUS, Status)
     return next((each for each in statuses if each.location == location), Status(location=location))
 

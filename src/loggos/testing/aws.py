@@ -1,7 +1,11 @@
-"""Leads the test process's S3 clients to the cluster of an S3 fixture, and keeps botocore from sending requests to Amazon.
+"""Redirects a test process's S3 clients to a local test cluster, and keeps botocore from sending requests to Amazon.
 
-Environment variables lead the clients that are created later, and botocore's event hooks those that exist already. The hooks do
-nothing unless an S3 fixture is active, or the current test has requested one. See docs/decisions/project.md.
+An *S3 fixture* is a pytest fixture of Loggos that provides such a cluster's S3 endpoint. Each depends on the fixture
+`loggos_aws`. To *lead* a client is to redirect it to that endpoint.
+
+Environment variables lead the clients that are created later, and botocore's event hooks lead the clients that exist already. The
+hooks do nothing unless an S3 fixture is active, or the current test has requested one. moto, a library that mocks AWS, can be
+used in the same test run.
 """
 
 from __future__ import annotations
@@ -24,7 +28,8 @@ from loggos.base.users import process_user
 from loggos.protocols.s3_variables import s3_variables
 from loggos.testing.cluster import ENDED_S3_ENDPOINTS, ClusterFailure
 
-_SECRET: Final = "unchecked"
+_SECRET: Final = "unchecked"  # the secret access key, which a test cluster does not verify
+# These variables keep clients from reading the developer's own AWS configuration and credentials.
 _NO_FILES: Final = {"AWS_CONFIG_FILE": os.devnull, "AWS_SHARED_CREDENTIALS_FILE": os.devnull}
 _SCOPES: Final = ("session", "package", "module", "class", "function")  # from the widest to the narrowest
 
@@ -43,12 +48,12 @@ class AwsRedirect:
     """The active S3 fixtures of a test run. It is a pytest plugin, which is registered when a test first requests one."""
 
     def __init__(self) -> None:
-        self._active: dict[str, pytest.FixtureRequest] = {}  # by endpoint
-        self._endpoint = ""  # where clients are led
-        self._is_requested = False  # true also while the test's other fixtures run before or after its S3 fixture
+        self._active: dict[str, pytest.FixtureRequest] = {}  # the running S3 fixtures by endpoint, the oldest first
+        self._endpoint = ""  # the endpoint to which clients are led at present, or ""
+        self._is_requested = False  # whether the current test uses an S3 fixture, even one that has not started or has ended
         self._earlier_variables: dict[str, str] = {}
-        self._file_systems: WeakValueDictionary[int, Any] = WeakValueDictionary()
-        self._amazon_domains = {"aws"}
+        self._file_systems: WeakValueDictionary[int, Any] = WeakValueDictionary()  # the s3fs instances seen so far, by id
+        self._amazon_domains = {"aws"}  # Amazon's top-level domain. `_add_hooks` adds the domains that botocore knows.
         if find_spec("botocore"):
             self._add_hooks()
 
@@ -96,12 +101,12 @@ class AwsRedirect:
         os.environ.update(AWS_ENDPOINT_URL=endpoint, AWS_ENDPOINT_URL_S3=endpoint)
         boto3: Any = sys.modules.get("boto3")
         if boto3 is not None:
-            boto3.DEFAULT_SESSION = None  # it keeps the first key that it finds
+            boto3.DEFAULT_SESSION = None  # The default session would keep the first credentials that it has found.
         if (s3fs := sys.modules.get("s3fs")) is not None:
             self._file_systems.update({id(each): each for each in s3fs.S3FileSystem._cache.values()})
             s3fs.S3FileSystem.clear_instance_cache()  # an instance keeps its endpoint
             for each in self._file_systems.values():
-                each.invalidate_cache()  # its listings are those of another cluster
+                each.invalidate_cache()  # The cached directory listings belong to the previous cluster.
 
     def _add_hooks(self) -> None:
         """Register the three hooks with botocore, for later clients and for those that exist already.
@@ -114,7 +119,7 @@ class AwsRedirect:
         handlers = import_module("botocore.handlers")
         emitter_class = import_module("botocore.hooks").HierarchicalEmitter
         # Each session and client has its own copy of the hooks, and only the garbage collector knows them all.
-        gc.unfreeze()
+        gc.unfreeze()  # `get_objects` leaves out frozen objects.
         emitters = [each for each in gc.get_objects() if issubclass(type(each), emitter_class)]
         hooks = {"before-endpoint-resolution": self._resolve, "before-sign.s3": self._sign, "before-send": self._refuse}
         for event, hook in hooks.items():
@@ -136,7 +141,9 @@ class AwsRedirect:
         """The hook that gives an S3 client the fixture's endpoint, unless the client has a usable local one."""
         configured = builtins.get("SDK::Endpoint")
         if self._is_left_to_moto():
-            if configured in self._active:  # moto answers only for Amazon's URLs. What it leaves unanswered is refused.
+            # moto answers only for Amazon's URLs, so the client gets its default endpoint back. `_refuse` stops what moto
+            # ignores.
+            if configured in self._active:
                 builtins["SDK::Endpoint"] = None
             return
         if not (event_name.endswith(".s3") and self._endpoint):
@@ -147,7 +154,8 @@ class AwsRedirect:
             context["loggos_redirected"] = True
 
     def _sign(self, request: Any, request_signer: Any, **_: Any) -> None:
-        """Sign with the fixture's key, since the client's own may be missing, or need a request to Amazon."""
+        """The hook that signs a redirected request with the fixture's key. The client's own may be missing, or come from Amazon.
+        """
         if request.context.get("loggos_redirected"):
             if inspect.iscoroutinefunction(request_signer.sign):
                 credentials = import_module("aiobotocore.credentials").AioCredentials
@@ -156,7 +164,7 @@ class AwsRedirect:
             request.context.setdefault("signing", {})["request_credentials"] = credentials(process_user(), _SECRET)
 
     def _refuse(self, request: Any, event_name: str, **_: Any) -> _Refusal | None:
-        """The hook that stops a request to Amazon, or one for another service than S3 to a fixture."""
+        """The hook that stops a request to Amazon, or a request to a fixture for a service other than S3. None lets it pass."""
         if not (self._endpoint or self._is_requested):
             return None
         service, operation = event_name.split(".")[-2:]

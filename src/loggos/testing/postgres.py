@@ -26,14 +26,19 @@ from loggos.testing.cluster import TESTING_START_TIMEOUT_MS, ClusterFailure
 
 _TIMEOUT_S: Final = TESTING_START_TIMEOUT_MS / 1000
 _POLL_S: Final = 0.01
-_LOG_LINES_SHOWN: Final = 10  # of a server that has not started
-_ENVIRONMENT: Final = {"LC_ALL": "C", "TZ": "UTC"}  # without the developer's PG* variables
+_LOG_LINES_SHOWN: Final = 10  # how many lines of its log are reported if the server does not start
+# the programs' whole environment, so that the developer's PG* variables have no effect
+_ENVIRONMENT: Final = {"LC_ALL": "C", "TZ": "UTC"}
 _LOCALE: Final = "en_US.UTF-8" if sys.platform == "darwin" else "C.UTF-8"
+# The server listens only on loopback TCP, and gives up durability for speed.
 _SETTINGS: Final = ("--listen_addresses=127.0.0.1", "--unix_socket_directories=", "--fsync=off", "--full_page_writes=off")
 
 
 class PostgresServer:
-    """The handle on a running server. It raises ClusterFailure if the server does not start."""
+    """Starts the latest installed PostgreSQL under a supervisor. Raises ClusterFailure if the server does not start.
+
+    `root` is the directory under which installations are searched for.
+    """
 
     def __init__(self, root: Path = Path("/")) -> None:
         from loggos.host.processes import child_environment
@@ -68,7 +73,8 @@ class PostgresServer:
     def close(self) -> None:
         """Stop the server, and wait until its data is removed."""
         with self._connection, suppress(OSError):
-            self._connection.shutdown(socket.SHUT_WR)  # a forked child may hold the socket too
+            # Unlike a close, this reaches the supervisor even if a forked child holds the socket.
+            self._connection.shutdown(socket.SHUT_WR)
         self._process.wait()
 
 
@@ -84,12 +90,16 @@ def _account() -> dict[str, Any]:
 
 
 def _supervise(programs: Path, folder: Path, account: dict[str, Any], connection: socket.socket) -> None:
-    """Run a server in `folder` until the connection closes. Send its port and password, or else the end of its log."""
+    """Run a server in `folder` until the connection closes. `account` is the result of `_account`.
+
+    One line is sent on the connection: "ready PORT PASSWORD", or the end of the server's log if it does not start.
+    """
     password = secrets.token_hex(16)
     (folder / "password").write_text(password)
     with (folder / "log").open("a+", errors="replace") as log, socket.socket() as reserved:
         for path in (folder / "password", folder):
             os.chown(path, account.get("user", -1), -1)
+        # This socket picks a free port, and keeps other processes from being given that port before the server binds it.
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reserved.bind(("127.0.0.1", 0))
         port = reserved.getsockname()[1]
@@ -125,6 +135,7 @@ def _becomes_ready(server: subprocess.Popen[Any], pid_file: Path) -> bool:
 def main() -> None:
     """Supervise a server. The argument is the folder of its programs, and standard input is the connection to the test."""
     connection = socket.socket(fileno=sys.stdin.fileno())
+    # SIGTERM looks like the end of the connection, so it causes the same cleanup.
     signal.signal(signal.SIGTERM, lambda *_: connection.shutdown(socket.SHUT_RD))
     account = _account()
     parent = "/tmp" if account else None  # root's own TMPDIR may be closed to the server's user

@@ -1,4 +1,8 @@
-"""The chapter of `loggos tour` on what runs out. It overloads a service, fills its node's disk, and follows the printed remedy.
+"""The chapter of `loggos tour`, a self-checking demonstration, that shows how Loggos behaves when a resource runs out.
+
+The chapter starts a node and deploys a web service with one *replica* (running copy) behind the node's reverse proxy. It
+overloads the service, fills the node's disk, and runs the *remedy*, the command that `loggos status` suggests. It only records
+what happens, in a `ScarcityHistory` that is checked later. A *visit* is one HTTP request.
 
 The node's disk is a small tmpfs in a mount namespace of its own, which needs Linux but not root, and vanishes with the node.
 """
@@ -30,14 +34,15 @@ from loggos.tour.scarcity_checks import FullDisk, ScarcityHistory
 from loggos.tour.screen import TourScreen
 
 DISK_MIB: Final = 320
-VIDEO_MIB: Final = 16
-CALM_REQUESTS: Final = 20  # in a row, from which the replica's capacity is measured
-OVERLOAD_FACTOR: Final = 3
-OVERLOAD_S: Final = 12.0
-PATIENCE_S: Final = 2.0  # of a visitor
+VIDEO_MIB: Final = 16  # the size of each file that is uploaded to fill the disk
+CALM_REQUESTS: Final = 20  # The replica's capacity is measured with this many requests, one after another.
+OVERLOAD_FACTOR: Final = 3  # The overload's rate is this multiple of the capacity.
+OVERLOAD_S: Final = 12.0  # the least duration of the overload
+PATIENCE_S: Final = 2.0  # A visitor gives up after this time.
 POLL_S: Final = 0.25
 T = TypeVar("T")
 
+# The service's program. It serves one request at a time in 50 ms, so its capacity is about 20 requests a second.
 SERVER: Final = """
 import http.server, os, time
 
@@ -50,6 +55,7 @@ class Page(http.server.BaseHTTPRequestHandler):
 http.server.HTTPServer.request_queue_size = 1000
 http.server.HTTPServer((os.environ["LOGGOS_HOST"], int(os.environ["PORT"])), Page).serve_forever()
 """
+# The configuration with which `loggos fleet apply` deploys the service.
 FLEET_FILE: Final = f"""
 [application]
 name = "site"
@@ -63,7 +69,7 @@ ready = "/"
 
 
 def small_disk(folder: Path) -> list[str]:
-    """Return the command that runs another one with a small disk at `folder`, or [] if this system does not allow that."""
+    """Return a command prefix that runs a program with a small disk at `folder`, or [] if this system does not allow that."""
     namespaces = ["--mount"] if os.geteuid() == 0 else ["--mount", "--map-root-user"]
     script = f'mount -t tmpfs -o size={DISK_MIB}m tmpfs "$0" && exec "$@"'
     launcher = ["unshare", *namespaces, "sh", "-c", script, str(folder)]
@@ -74,7 +80,7 @@ def small_disk(folder: Path) -> list[str]:
 
 
 def beside(pid: int, directory: Path) -> list[str]:
-    """Return the command that runs another one in `directory`, with the mounts of a process that `small_disk` has started."""
+    """Return a command prefix that runs a program in `directory`, where it sees the small disk of the process `pid`."""
     namespaces = ["--mount"] if os.geteuid() == 0 else ["--mount", "--user", "--preserve-credentials"]
     return ["nsenter", f"--target={pid}", *namespaces, f"--wd={directory}"]
 
@@ -95,9 +101,10 @@ class ScarcityChapter:
         (self.directory / "fleet.toml").write_text(FLEET_FILE, "utf-8")
         launcher = small_disk(disk)
         with ExitStack() as stack:
+            # The node keeps its data under TMPDIR. IGNORE_VARIABLE makes it ignore the load of other programs on this machine.
             server = stack.enter_context(closing(Server(launcher, TMPDIR=str(disk), **{IGNORE_VARIABLE: "1"})))
             self._cluster = stack.enter_context(Cluster(server, 1, fleet=True))
-            # The node's token, which a deployment needs, is on the small disk.
+            # A deployment needs the node's access token, which is on the small disk. So the command runs in the node's namespace.
             inside = beside(self._cluster.nodes[0]["pid"], self.directory) if launcher else []
             run_loggos(("fleet", "apply"), self._cluster.hosts, self.directory, (0,), inside)
             self._wait(self._is_served, "the first response through the proxy")
@@ -119,23 +126,26 @@ class ScarcityChapter:
         load.sent_per_s = OVERLOAD_FACTOR * load.capacity_per_s
         self._event(f"a replica serves {load.capacity_per_s:.0f} requests a second, and is sent {load.sent_per_s:.0f}", "red")
         load.verdict, answers = await self._send(load.sent_per_s)
-        second_half = answers[len(answers) // 2 :]
+        second_half = answers[len(answers) // 2 :]  # By then, the queue has had time to build up.
         load.served_per_s = load.sent_per_s * fmean(second_half)
         ended_s = time.monotonic()
         await asyncio.to_thread(self._wait, self._is_served, "a response after the overload")
         load.recovery_s = time.monotonic() - ended_s
         tasks = json.loads(self._loggos("fleet", "show", "site.web", "--json"))["tasks"]
-        replacements = len(tasks) - 1
+        replacements = len(tasks) - 1  # Each task beyond the first has replaced the replica.
         load.restarts = replacements + sum(task["restarts"] for task in tasks)
         self._event("the overload has ended, and the service answers at once", "green")
 
     def _first_wait(self) -> str:
-        """Return the first thing that `loggos fleet why` says requests wait for, with its remedy, or "" if there is none yet."""
+        """Return the *verdict*: the first bottleneck that `loggos fleet why` names, with its remedy, or "" if it names none yet.
+        """
         waits = json.loads(self._loggos("fleet", "why", "site", "--json", codes=(0, 1)))["waits"]
         return f"{waits[0]['what']}; {waits[0]['remedy']}" if waits else ""
 
     async def _send(self, per_s: float) -> tuple[str, list[bool]]:
-        """Start visits at a fixed rate until `fleet why` has a verdict. Return that, and whether each visit was served."""
+        """Start `per_s` visits a second, for OVERLOAD_S and until there is a verdict. Return it, and whether each visit was
+        served.
+        """
         began_s = time.monotonic()
         visits: list[asyncio.Task[bool]] = []
         visits_min = OVERLOAD_S * per_s
@@ -150,6 +160,7 @@ class ScarcityChapter:
         return verdict.result(), [each.result() for each in visits]
 
     async def _visit(self, patience_s: float) -> bool:
+        """Request the site through the proxy, and return whether it responded with 200 within `patience_s`."""
         proxy = urlsplit(self._cluster.nodes[0]["proxy"])
         with suppress(OSError):  # which includes the timeout
             async with asyncio.timeout(patience_s):
@@ -170,6 +181,7 @@ class ScarcityChapter:
         video = os.urandom(VIDEO_MIB << 20)
 
         def refusal_of(name: str) -> str:
+            """Upload a file, and return the error's text, or "" if the upload has succeeded."""
             try:
                 files.pipe_file(f"/videos/{name}", video)
             except OSError as error:
@@ -192,19 +204,22 @@ class ScarcityChapter:
         self._event("the remedy has freed the disk, and uploads work again", "green")
 
     def _full_disk(self) -> dict[str, Any] | None:
-        """Return the problem, once the node has measured all that fills its disk."""
+        """Return the problem disk_full from `loggos status` once its remedy names the uploaded files, and None until then."""
         problems = json.loads(self._loggos("status", "--json", codes=(0, 1)))["problems"]
         return next((each for each in problems if each["kind"] == "disk_full" and "/videos/" in each["remedy"]), None)
 
-    # --- their tools ---
+    # --- helpers ---
     def _event(self, what: str, style: str = "") -> None:
         self.history.events.append((time.monotonic() - self._began_s, what))
         self.screen.event(what, style)
 
     def _wait(self, condition: Callable[[], T | None], what: str) -> T:
+        """Poll until `condition` returns a true value, and return that value. Raises TourError, which names `what`, on a timeout.
+        """
         if not (found := poll(condition, TOUR_WAIT_S, POLL_S)):
             raise TourError(f"{what} did not occur within {TOUR_WAIT_S:.0f} s")
         return found
 
     def _loggos(self, *words: str, codes: tuple[int, ...] = (0,)) -> str:
+        """Run a `loggos` command against the node, and return its output. Raises TourError unless its exit code is in `codes`."""
         return run_loggos(words, self._cluster.hosts, self.directory, codes)

@@ -1,4 +1,8 @@
-"""Checks the results of the tour's chapter on an overload and a full disk, and renders them as HTML."""
+"""Checks the results of one chapter of `loggos tour`, a self-checking demonstration, and renders them as HTML.
+
+The chapter overloads a web service that has one *replica* (running copy), and then fills its node's disk with uploads to the
+bucket "videos". Each is a *scarcity*. Loggos must name the cause, keep serving, and recover.
+"""
 
 from __future__ import annotations
 
@@ -10,31 +14,33 @@ from typing import Final
 from loggos.tour.lock_checks import CheckResult
 from loggos.tour.report import check_section, section, table
 
-SERVED_SHARE_MIN: Final = 0.4  # of the calm rate, also on a busy machine. Without a bounded queue, next to nothing is served
-_LOGS: Final = "the node's logs"
+# During the overload, the service must still serve this share of its capacity. The value is low enough for a busy machine.
+# Without a bounded queue, next to nothing would be served in time.
+SERVED_SHARE_MIN: Final = 0.4
+_LOGS: Final = "the node's logs"  # what the user should inspect if a check fails
 
 
 @dataclass
 class Overload:
     """What visitors got from a service that was sent more than it can serve. Rates are of answers that came in time."""
 
-    capacity_per_s: float = 0.0
+    capacity_per_s: float = 0.0  # measured before the overload
     sent_per_s: float = 0.0
     served_per_s: float = 0.0  # in the second half, when an unbounded queue would hold only visitors who have left
-    verdict: str = ""  # what `loggos fleet why` leads with
-    restarts: int = 0
-    recovery_s: float = 0.0
+    verdict: str = ""  # the first bottleneck that the diagnostic command `loggos fleet why` names
+    restarts: int = 0  # how often the replica was restarted or replaced
+    recovery_s: float = 0.0  # from the end of the overload to the next successful request
 
 
 @dataclass
 class FullDisk:
     """What happened when uploads filled a node's disk."""
 
-    stored_mib: int = 0
-    cause: str = ""  # of the problem
+    stored_mib: int = 0  # uploaded before the first refusal
+    cause: str = ""  # what has filled the disk, according to `loggos status`
     is_serving: bool = False  # the site answered, and a stored file was read back unchanged
-    remedy: str = ""
-    recovery_s: float = 0.0
+    remedy: str = ""  # the command that `loggos status` suggested to free space
+    recovery_s: float = 0.0  # from running that command to the next successful upload
 
 
 @dataclass
@@ -43,7 +49,7 @@ class ScarcityHistory:
 
     overload: Overload = field(default_factory=Overload)
     disk: FullDisk | None = None
-    events: list[tuple[float, str]] = field(default_factory=list)
+    events: list[tuple[float, str]] = field(default_factory=list)  # each with its seconds since the chapter began
 
 
 def run_checks(history: ScarcityHistory) -> list[CheckResult]:

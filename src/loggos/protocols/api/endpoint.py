@@ -28,7 +28,7 @@ class Arguments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 AnyRight = TypeVar("AnyRight", bound=Enum)
 AnyArguments = TypeVar("AnyArguments", bound=Arguments)
-Fields = ParamSpec("Fields")
+Fields = ParamSpec("Fields")  # the parameters of an arguments struct's constructor, against which mypy checks a call
 Reply = TypeVar("Reply")
 
 
@@ -37,10 +37,11 @@ class UnreadableReplyError(LoggosError):
 
 
 class Endpoint(Generic[AnyRight, Fields, AnyArguments, Reply]):
-    """One operation of an API. Calling it with the fields of its `arguments` gives a `Request`.
+    """One operation of an API. Calling the endpoint with the fields of its `arguments` struct gives a `Request`.
 
-    `reply` is a struct, a TypedDict, a container of those, a scalar, `NoneType`, or `bytes` for a binary response. `level` is the
-    feature level of the first release that serves the endpoint.
+    `right` is the permission that a caller needs. `reply` is a struct, a TypedDict, a container of those, a scalar, `NoneType`,
+    or `bytes` for a binary response. `level` is the feature level of the first release that serves the endpoint. A feature level
+    is the version of the cluster's protocol, which rises once all nodes have been upgraded.
     """
 
     def __init__(
@@ -93,4 +94,5 @@ class Request(Generic[AnyRight, Reply]):
             raise UnreadableReplyError(f"cannot read the reply to {self.endpoint.name} ({error}): {remedy}") from None
 
 
+# Returns the fields of an arguments struct. The result is cached, because every call of an endpoint needs it.
 _fields_of: Callable[[type[Arguments]], tuple[msgspec.structs.FieldInfo, ...]] = cache(msgspec.structs.fields)

@@ -1,4 +1,8 @@
-"""The endpoints of `loggos erase`."""
+"""The admin API's endpoints for `loggos erase`, which removes a Kafka record key, a deleted file or logs from all nodes' disks.
+
+Each `Endpoint` declares a call's name, the right that the caller needs, the type of its arguments and the type of its reply. An
+endpoint's `level` is the feature level (the version of the cluster's protocol) from which nodes serve it.
+"""
 
 from typing import Final
 
@@ -40,9 +44,10 @@ class ApplicationName(Arguments, frozen=True):
 
 
 class Remnant(msgspec.Struct, frozen=True):
-    """Something that the erasure of a key or a file could not remove, with a message for the operator.
+    """Something that an erasure could not remove, with a message for the operator.
 
-    With `is_on_nodes`, a node's data directory may still hold the erased data.
+    `kind` names what remains or where, such as "snapshot", "backup" or "node". With `is_on_nodes`, a node's data directory may
+    still hold the erased data.
     """
 
     kind: str
@@ -66,6 +71,7 @@ class Erasure(msgspec.Struct, frozen=True):
 
 
 ERASE_KEY: Final = Endpoint("erase/key", Right.ADMIN, TopicKey, Erasure, level=5)
+# Returns the paths that ERASE_FILE would delete from the trash.
 ERASE_FIND: Final = Endpoint("erase/find", Right.ADMIN, FilePath, tuple[str, ...], level=5)
 ERASE_FILE: Final = Endpoint("erase/file", Right.ADMIN, FileErasure, Erasure, level=5)
 ERASE_LOGS: Final = Endpoint("erase/logs", Right.ADMIN, ApplicationName, Erasure, level=7)

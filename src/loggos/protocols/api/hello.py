@@ -1,4 +1,8 @@
-"""The endpoint with which a client of the fleet's API begins each connection."""
+"""The endpoint with which a client of the fleet's API begins each connection.
+
+The *fleet* is the part of Loggos that runs users' services and tasks. An *agent* is the process on each node that serves the
+fleet's API. A *feature level* is the version of the cluster's protocol, which rises with releases.
+"""
 
 from typing import Final, NotRequired, TypedDict
 
@@ -7,14 +11,14 @@ from loggos.protocols.api.rights import FleetRight
 
 
 class Greeting(TypedDict):
-    """What an agent says about itself, its cluster and the caller."""
+    """The reply to `hello`, which describes the agent, its cluster and the caller's rights."""
 
-    node: int
+    node: int  # the id of the agent's node
     agents: list[str]  # the addresses of the agents that the caller can turn to
-    token_file: str  # the path of the node's token, or "" on a cluster with users
+    token_file: str  # the path of the file with the node's access token, or "" if the cluster authenticates users instead
     routes: list[str]  # the names of the endpoints that the agent serves
     level: NotRequired[int]  # the cluster's feature level; agents of level 5 do not send it
-    may_view: NotRequired[bool]  # whether the caller may view any workload; agents up to level 7 do not send it
+    may_view: NotRequired[bool]  # whether the caller may view any service or task; agents up to level 7 do not send it
 
 
 HELLO: Final = Endpoint("hello", FleetRight.USER, Arguments, Greeting, level=5)

@@ -1,4 +1,8 @@
-"""The bound on how long a call of the fleet's API may wait for news."""
+"""The bound on how long a long poll, which is a call that waits for a change, may stay unanswered.
+
+The bound applies to the API of the fleet, the part of Loggos that runs users' services. An *agent* is the process on each node
+that serves the fleet's API.
+"""
 
 from __future__ import annotations
 
@@ -6,5 +10,5 @@ from typing import Annotated, Final
 
 import msgspec
 
-WAIT_MS_MAX: Final = 20_000  # of a long poll, so that a client can tell an agent that hangs from one that waits
-WaitMs = Annotated[int, msgspec.Meta(ge=0, le=WAIT_MS_MAX)]
+WAIT_MS_MAX: Final = 20_000  # With a bound, a client can distinguish an agent that hangs from an agent that waits.
+WaitMs = Annotated[int, msgspec.Meta(ge=0, le=WAIT_MS_MAX)]  # the type of an argument that gives the time to wait

@@ -1,6 +1,11 @@
-"""The endpoints of `loggos members`, which list, maintain, drain and remove nodes, and issue join tokens.
+"""The admin API's endpoints for `loggos members`, which list, maintain, drain and remove nodes, and issue join tokens.
 
-node/membership/endpoints.py has those that a joining machine calls.
+A *member* is a node of the cluster. A node stores Kafka *partitions* and the *blocks* of files, and runs users' *tasks*. A
+*drain* moves all three to other nodes, so that the node can be removed. *Maintenance* prepares a temporary stop, and moves only
+leaderships and tasks away.
+
+Each `Endpoint` declares a call's name, the right that the caller needs, the type of its arguments and the type of its reply. An
+endpoint's `level` is the feature level (the version of the cluster's protocol) from which nodes serve it.
 """
 
 from types import NoneType
@@ -16,8 +21,9 @@ from loggos.security.join_tokens import LIFETIME_MS
 class MemberView(msgspec.Struct, frozen=True):
     """One node as `loggos members ls` shows it.
 
-    `role` is "voter", "learner" for a node that waits to become a voter, or "data" for one that never votes. `zookeeper` and
-    `console` are "" if the node has not been connected lately. `is_caught_up` is None without a leader.
+    `joined` is the position in the replicated log at which the node joined. `role` is "voter", "learner" for a node that waits to
+    become a voter, or "data" for a node that never votes. `zookeeper` and `console` are the addresses of the node's ZooKeeper
+    port and admin port, or "" if the node has not been connected lately. `is_caught_up` is None without a leader.
     """
 
     node: int
@@ -31,8 +37,8 @@ class MemberView(msgspec.Struct, frozen=True):
     zone: str
     zookeeper: str
     console: str
-    is_in_maintenance: bool | msgspec.UnsetType = msgspec.UNSET  # a node of 0.7.0 does not send it
-    full_zone: str = ""  # with the region, as `status` shows it
+    is_in_maintenance: bool | msgspec.UnsetType = msgspec.UNSET  # A node of release 0.7.0 omits this field.
+    full_zone: str = ""  # the zone together with its region, as `loggos status` shows it
 
 
 class MemberId(Arguments, frozen=True):
@@ -66,7 +72,10 @@ class Prefer(Arguments, frozen=True):
 
 
 class Restart(Arguments, frozen=True):
-    """The arguments of the admin API call that asks for a node's turn to restart or, with `release`, ends that turn."""
+    """The arguments of the admin API call that requests a node's *turn*, which is its permission to restart.
+
+    With `release`, the call ends the turn instead.
+    """
 
     node: int
     release: bool = False
@@ -75,7 +84,7 @@ class Restart(Arguments, frozen=True):
 class TokenRequest(Arguments, frozen=True):
     """The arguments of the admin API call that issues a one-time token with which a machine joins the cluster.
 
-    With `replaces`, the machine will take that node's place.
+    With `replaces`, the machine will take that node's place. `accept_loss` allows this even if data is lost with that node.
     """
 
     lifetime_ms: int = LIFETIME_MS
@@ -84,14 +93,15 @@ class TokenRequest(Arguments, frozen=True):
 
 
 class DrainProgress(msgspec.Struct, kw_only=True):
-    """A report on how far a node is from having moved all its partitions and blocks to other nodes (its drain).
+    """A report on how far a node is from having moved all its partitions and blocks to other nodes.
 
-    - `is_down`: its broker and block store are not running.
-    - `partitions`, `leaderships`, `blocks`, `block_bytes`, `tasks`: what it still has to hand over.
-    - `held_blocks`, `held_bytes`: all blocks that it stores, including those of which other nodes have enough replicas.
-    - `blockers`: what holds the drain up and what to do, or nothing if it only needs time.
-    - `lost_…` and `under_replicated_…`: the effect of removing the node at once. `lost_partitions` names the first few.
-    - `can_remove`: it is draining, and either has handed everything over or is down and can be done without (safety rule 42).
+    - `is_down`: the node's Kafka broker and block store are not running.
+    - `partitions`, `leaderships`, `blocks`, `block_bytes`, `tasks`: what the node still has to hand over.
+    - `held_blocks`, `held_bytes`: all blocks that the node stores, including blocks with enough replicas on other nodes.
+    - `blockers`: messages on what holds the drain up and what to do. There are none if the drain only needs time.
+    - `lost_…` and `under_replicated_…`: the effect of removing the node at once. `lost_partitions` names only the first few. A
+      volume is a task's persistent directory, which cannot move.
+    - `can_remove`: the node is draining, and has handed everything over, or is down while its data has live copies elsewhere.
     """
 
     node: int
@@ -117,9 +127,10 @@ class DrainProgress(msgspec.Struct, kw_only=True):
 class MaintenanceProgress(msgspec.Struct, kw_only=True):
     """A report on a node's maintenance.
 
-    - `is_leader`, `leaderships`, `tasks`: whether it leads the cluster, and how many partitions it leads and tasks it runs.
-    - `is_done`: it is in maintenance, runs no task, and leads only what no other node can.
-    - `warnings`: what would be unavailable if it stopped.
+    - `is_leader`: whether the node leads the cluster.
+    - `leaderships`, `tasks`: how many partitions the node leads, and how many tasks it runs.
+    - `is_done`: the node is in maintenance, runs no task, and leads only what no other node can lead.
+    - `warnings`: what would be unavailable if the node stopped.
     """
 
     node: int
@@ -132,7 +143,10 @@ class MaintenanceProgress(msgspec.Struct, kw_only=True):
 
 
 class RestartDecision(msgspec.Struct):
-    """Whether a node has the turn to restart, why it must wait otherwise, and what its restart makes unavailable in any case."""
+    """The reply to `Restart`. Unless the turn is `granted`, `reasons` say why the node must wait.
+
+    `warnings` say what the restart makes unavailable however long the node waits.
+    """
 
     granted: bool
     reasons: list[str] = []
@@ -140,7 +154,7 @@ class RestartDecision(msgspec.Struct):
 
 
 class Preference(msgspec.Struct):
-    """The zone that leaders prefer, or "" for none, with its nodes and what cannot be led from there."""
+    """The zone that leaders prefer, or "" for none, with the zone's nodes, and `warnings` on what those nodes cannot lead."""
 
     zone: str
     nodes: list[int]
@@ -153,7 +167,7 @@ class Invitation(TypedDict):
     token: str
     address: str
     expires_ms: int
-    is_installed: NotRequired[bool]  # whether that node is a system service
+    is_installed: NotRequired[bool]  # whether the issuing node is installed as a system service
 
 
 class RevokedTokens(TypedDict):

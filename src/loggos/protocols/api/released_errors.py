@@ -1,4 +1,7 @@
-"""Recognises the errors that carry only text, because released nodes, agents and runners send or pass them on that way.
+"""Recognises errors by their text, because processes of published releases send or forward these errors without a code.
+
+Besides nodes, two kinds of process send them. An *agent* manages users' tasks on its node, and a *runner* starts the tasks'
+processes for the agent. A *volume* is a task's persistent directory.
 
 No other module may decide by the text of an error of Loggos. The texts here are part of the protocol, so they must not change.
 """
@@ -14,13 +17,15 @@ _CODES: Final = (
     (re.compile(r"this (node|agent) has no route "), ErrorCode.UNKNOWN_ENDPOINT),
     (re.compile(r"a \w+ has no metric "), ErrorCode.UNKNOWN_METRIC),
 )
-FILES_CHANGED: Final = "files changed while they were read"  # begins that error of the program that packs a volume
+# The start of the error that the program which archives a volume prints if the volume was written to meanwhile.
+FILES_CHANGED: Final = "files changed while they were read"
 _UNKNOWN_FIELD: Final = re.compile(r"unknown field `(\w+)`")
-_UNKNOWN_CALLS: Final = ("it does not know the call", "its agent does not know the request")  # a runner's, and an agent's
+# The first text reports a request that a runner does not know, and the second a request that another agent does not know.
+_UNKNOWN_CALLS: Final = ("it does not know the call", "its agent does not know the request")
 
 
 def code_of_message(message: str) -> ErrorCode | None:
-    """Return the code that a present node would send with an API's error, or None if its status gives the code."""
+    """Return the code that the current release sends with this error message, or None if the HTTP status gives the code."""
     for pattern, code in _CODES:
         if pattern.match(message):
             return code
@@ -34,7 +39,7 @@ def unknown_field(error: Exception) -> str:
 
 
 def is_unknown_call(error: Exception) -> bool:
-    """Return whether a runner, or another node's agent, has rejected an agent's request because it is too old for it."""
+    """Return whether a runner, or another node's agent, has rejected a request because its release predates that request."""
     return any(text in str(error) for text in _UNKNOWN_CALLS)
 
 
@@ -44,5 +49,8 @@ def have_files_changed(output: str) -> bool:
 
 
 def has_found_no_node(note: str) -> bool:
-    """Return whether the `note` with which `exec.read` reports the end of a session says that no node took its task."""
+    """Return whether a remote command's session has ended because no node could run its task.
+
+    `note` is the reason for the end, from the reply of the endpoint `exec.read`.
+    """
     return "found no node" in note

@@ -1,4 +1,8 @@
-"""The rights that an endpoint can need. The type of its right also says which of the two APIs serves it."""
+"""The permissions that an API endpoint can require of its caller. Each enum value describes who has the permission.
+
+An endpoint with a `Right` belongs to the admin API. An endpoint with a `FleetRight` belongs to the API of the *fleet*, the part
+of Loggos that runs users' services and tasks (its *workloads*).
+"""
 
 from __future__ import annotations
 
@@ -17,13 +21,18 @@ class Right(Enum):
 
 
 class FleetRight(Enum):
-    """What a route needs. On a cluster without users, all but USER and VIEW need the node's token (safety rule F11)."""
+    """The access levels that an endpoint of the fleet's API can require.
 
-    USER = "any user"  # to find a service's replicas
+    On a cluster without users, all levels except USER and VIEW require the access token that the node keeps in a file.
+    """
+
+    USER = "any user"  # This suffices to look up a service's replicas.
     VIEW = "a user who may describe the fleet"
     LOGS = "a user who may read the fleet's logs"
-    DEPLOY = "a user who may deploy to the fleet"  # changes what runs, but deletes nothing
-    SUBMIT = "a user who may submit to the fleet"
-    REMOVE = "a user who may submit, or deploy what is temporary"  # admits like DEPLOY; the handler calls `require_submit`
+    DEPLOY = "a user who may deploy to the fleet"  # This allows changing what runs, but not deleting anything.
+    SUBMIT = "a user who may submit to the fleet"  # Unlike DEPLOY, this also allows deleting data.
+    # A caller with DEPLOY reaches the handler. The handler then requires SUBMIT, unless the target is a temporary preview.
+    REMOVE = "a user who may submit, or deploy what is temporary"
     EXEC = "a user who may run commands in the fleet's workloads"
-    SUPERUSER = "a user who may be a database's superuser"  # no route has it; handlers require it in addition
+    # No endpoint declares this right. Some handlers require it in addition to their endpoint's right.
+    SUPERUSER = "a user who may be a database's superuser"

@@ -1,4 +1,12 @@
-"""The endpoints that show and enforce the cluster's security, rotate its CA, and return a client's rights and addresses."""
+"""The admin API's endpoints that show and enforce security, rotate the cluster's CA, and return a client's rights and addresses.
+
+A cluster is secured in two steps: in *mixed* mode TLS is optional, and once security is *enforced* it is required. During a
+*rotation*, nodes trust both the old and the new CA. A *profile* is a client's file with the cluster's addresses and CAs and a
+user's credentials. A *task* is a user's process that Loggos runs, as part of a named *workload*. A *grant* is an access rule.
+
+Each `Endpoint` declares a call's name, the right that the caller needs, the type of its arguments and the type of its reply. An
+endpoint's `level` is the feature level (the version of the cluster's protocol) from which nodes serve it.
+"""
 
 from types import NoneType
 from typing import Final, NotRequired, TypedDict
@@ -11,9 +19,10 @@ from loggos.security.grants import Principal
 
 
 class Step(Arguments, frozen=True):
-    """The arguments of an admin API call that cannot be undone. With `force`, it may cut the fleet's tasks off.
+    """The arguments of the two calls that cannot be undone: enforcing security, and finishing a rotation.
 
-    With `dry_run`, it only checks that it would not be refused for any other reason than those tasks.
+    Either call is refused while an `OutdatedTask` runs, which would lose access. `force` overrides that refusal. With `dry_run`,
+    the call changes nothing, and only checks for the other reasons to refuse it.
     """
 
     dry_run: bool = False
@@ -21,7 +30,10 @@ class Step(Arguments, frozen=True):
 
 
 class OutdatedTask(msgspec.Struct, frozen=True):
-    """A task of the fleet that has no profile, or one that lacks a CA of the cluster."""
+    """A running task that has no profile, or whose profile lacks a CA of the cluster.
+
+    With `is_batch`, the task runs to completion. Otherwise it is a replica of a service.
+    """
 
     task: int
     workload: str
@@ -46,7 +58,7 @@ class NodeSecurity(TypedDict):
 
     node: int
     mode: str
-    authorities: tuple[str, ...]  # the fingerprints of the CAs that it trusts
+    authorities: tuple[str, ...]  # the fingerprints of the CAs that the node trusts
     unsecured_clients: list[UnsecuredClient]
     outdated_tasks: NotRequired[list[OutdatedTask]]
 
@@ -66,7 +78,7 @@ class NodeAddresses(TypedDict):
 
 
 class ClientSettings(TrustedCertificates):
-    """What a profile holds besides its user."""
+    """The contents of a profile other than the user's credentials: the CAs, and the nodes' addresses."""
 
     nodes: list[NodeAddresses]
 
@@ -80,7 +92,7 @@ class CallerRights(TypedDict):
 
 
 class DirectoryEntry(TypedDict):
-    """A member, with its known addresses by protocol."""
+    """A node of the cluster, with its known addresses by protocol."""
 
     id: int
     is_connected: bool
@@ -88,7 +100,7 @@ class DirectoryEntry(TypedDict):
 
 
 class KnownNodes(TypedDict):
-    """The members as `node` knows them."""
+    """The cluster's nodes, as known to the responding node, whose id is `node`."""
 
     node: int
     has_leader: bool
@@ -96,17 +108,19 @@ class KnownNodes(TypedDict):
 
 
 class Directory(KnownNodes):
-    """The members as `node` knows them, and the caller's roles and grants."""
+    """The cluster's nodes, together with the caller's roles and grants."""
 
     principal: Principal
 
 
 SECURITY_STATUS: Final = Endpoint("security/status", Right.ADMIN, Arguments, list[NodeSecurity], level=5)
+# Has the outdated replicas of services replaced, and returns the outdated tasks that still run.
 SECURITY_RENEW_TASKS: Final = Endpoint("security/renew-tasks", Right.ADMIN, Arguments, list[OutdatedTask], level=6)
 SECURITY_ENFORCE: Final = Endpoint("security/enforce", Right.ADMIN, Step, NoneType, level=5)
 SECURITY_CLIENT_SETTINGS: Final = Endpoint("security/client-settings", Right.USER, Arguments, ClientSettings, level=5)
 SECURITY_CALLER: Final = Endpoint("security/caller", Right.USER, Arguments, CallerRights, level=5)
 SECURITY_DIRECTORY: Final = Endpoint("security/directory", Right.USER, Arguments, Directory, level=5)
+# Returns the responding node's ports for clients, by protocol.
 SECURITY_LISTENERS: Final = Endpoint("security/listeners", Right.USER, Arguments, dict[str, int], level=5)
 SECURITY_START_ROTATION: Final = Endpoint("security/start-rotation", Right.ADMIN, Arguments, TrustedCertificates, level=5)
 SECURITY_FINISH_ROTATION: Final = Endpoint("security/finish-rotation", Right.ADMIN, Step, TrustedCertificates, level=5)

@@ -1,4 +1,9 @@
-"""The endpoints that list and change the operational settings, such as alert receivers and backup schedules."""
+"""The endpoints that list and change the operational settings, such as alert receivers and backup schedules.
+
+A setting is a JSON value with an optional secret, which is identified by a kind and a name, and stored on the cluster's
+replicated log. Each `Endpoint` declares a call's name, the right that the caller needs, the type of its arguments and the type of
+its reply. An endpoint's `level` is the feature level (the version of the cluster's protocol) from which nodes serve it.
+"""
 
 from types import NoneType
 from typing import Any, Final, TypedDict
@@ -14,7 +19,11 @@ class Kind(Arguments, frozen=True):
 
 
 class Name(Kind, frozen=True):
-    """The arguments that name a setting. Unless `expected` is None, it must be the version, or 0 for a missing setting."""
+    """The arguments that name a setting.
+
+    `expected` makes the call a compare-and-set: the setting must have that version, where 0 means that it must not exist. With
+    None, the call is unconditional.
+    """
 
     name: str
     expected: int | None = None
@@ -39,7 +48,7 @@ class Setting(TypedDict):
     user: str
     wall_ms: int
     value: Any  # JSON, in a form that depends on `kind`
-    protection: str  # a `Protection` of its secret, or "" if it has none
+    protection: str  # "encrypted", "not encrypted" or "key missing" for the setting's secret, or "" if there is no secret
 
 
 SETTINGS_LIST: Final = Endpoint("settings/list", Right.ADMIN, Kind, list[Setting], level=6)

@@ -1,4 +1,11 @@
-"""The endpoints that manage users and their grants."""
+"""The admin API's endpoints that manage users and their grants, which are access rules.
+
+A user signs in with a *secret*, a generated password, and may have several while one is being replaced. A *workload* is a service
+or task that Loggos runs for a user, and a *fleet file* declares workloads.
+
+Each `Endpoint` declares a call's name, the right that the caller needs, the type of its arguments and the type of its reply. An
+endpoint's `level` is the feature level (the version of the cluster's protocol) from which nodes serve it.
+"""
 
 from types import NoneType
 from typing import Final, NotRequired, TypedDict
@@ -25,7 +32,7 @@ class Rotation(Arguments, frozen=True):
     """The arguments of the admin API call that gives a user another secret.
 
     With `keep_old`, the user's earlier secrets stay valid until the call `users/retire`. With `keep_own`, only the secret with
-    which the caller has signed in does.
+    which the caller has signed in stays valid.
     """
 
     name: str
@@ -41,13 +48,13 @@ class GrantChange(Arguments, frozen=True):
 
 
 class NewSecret(TypedDict):
-    """A user's new secret. The cluster keeps only verifiers of it."""
+    """A user's new secret. The cluster stores only verifiers, which can check the secret but do not reveal it."""
 
     secret: str
 
 
 class RotatedSecret(NewSecret):
-    """A user's new secret, and the number of access keys that the rotation has revoked."""
+    """A user's new secret, and the number of the user's S3 access keys that the rotation has revoked."""
 
     revoked_access_keys: NotRequired[int]
 
@@ -61,7 +68,11 @@ class ListedUser(TypedDict):
 
 
 class UserRemoval(TypedDict):
-    """The workloads of a removed user that keep running, and those of them that have lost access to their buckets."""
+    """The result of removing a user.
+
+    `workloads` are the user's workloads that keep running. `lost_buckets` names the workloads among these that have lost access
+    to their S3 buckets.
+    """
 
     workloads: list[str]
     lost_buckets: NotRequired[list[str]]
@@ -80,7 +91,11 @@ class ChangedGrants(TypedDict):
 
 
 class PublicPattern(TypedDict):
-    """A pattern of keys that anyone may read or list through S3. `workloads` are those whose fleet file is its source."""
+    """A pattern of object keys in a bucket that anyone may access through S3. `access` is "read" or "list".
+
+    `source` says what has made the keys public. If that is "fleet file", `workloads` names the workloads that declare the
+    pattern.
+    """
 
     bucket: str
     pattern: str

@@ -1,4 +1,7 @@
-"""Recognizes a growing queue inside a replica by the responses that come out of it, and proposes a first limit for it.
+"""Recognizes a growing queue inside a service's replicas by their responses, and proposes a first concurrency limit.
+
+A *replica* is one running copy of a service. The reverse proxy has one detector for each service, and one for each *page* (the
+requests whose paths begin alike). It holds back the requests that exceed the limit. Times are seconds of a monotonic clock.
 
 Latency alone does not reveal a queue, since a page may be slow, or its dependency may have become slow. A queue shows a pattern:
 
@@ -15,7 +18,9 @@ Terms:
 - The *backlog* are the unanswered requests that were sent after the front.
 - A *step* is a clear increase of the front's latency over that at the previous step, and a *rise* is a series of steps.
 - *Answers* are the responses to the requests that this detector follows. *Arrivals* and *responses* count all requests, also
-  those that the limits leave out.
+  requests that the detector does not follow, such as uploads and requests to pages that always respond at once.
+- The *usual* rate is a moving average. A *leaver* is a visitor who gives up waiting.
+- A *flood* is a sudden multiple of the usual rate, which `FloodWatch` suspects before a rise can prove a queue.
 
 Counts of random events have a standard deviation of about their square root, which is how this file allows for chance.
 """
@@ -38,12 +43,12 @@ STALL_LATENCIES: Final = 2  # or when no step has come for this many latencies, 
 STALL_S: Final = 0.5
 
 # What a rise needs before it is judged at all.
-STEPS_MIN: Final = 2
-ANSWERS_MIN: Final = 4
+STEPS_MIN: Final = 2  # steps of the rise
+ANSWERS_MIN: Final = 4  # answers since the rise's first step
 DURATION_SHARE_MIN: Final = 1 / 4  # The rise must have lasted for this share of the present latency.
-BACKLOG_MIN: Final = 8
+BACKLOG_MIN: Final = 8  # The backlog must have this many requests.
 ANSWERED_SHARE_MIN: Final = 0.6  # Of the requests that the front has passed, this share must be answered, as in a queue.
-JUDGING_PAUSE_S: Final = 0.02  # between two judgements, since each has to count the backlog
+JUDGING_PAUSE_S: Final = 0.02  # Judgements are at least this far apart, since each has to count the backlog.
 
 # What counts as a surge.
 SURGE: Final = 1.25  # The arrivals must exceed their usual number by this factor,
@@ -60,13 +65,15 @@ LEAVERS_MIN: Final = 5
 GAVE_UP_S: Final = 0.5  # A visitor who leaves earlier is not counted.
 
 # The first limit is a rate times a latency (Little's law), with a margin.
-MARGIN: Final = 2  # so that a limit which was set by mistake is hardly ever reached
+MARGIN: Final = 2  # With this factor, a limit that was set by mistake is hardly ever reached.
 FIRST_WAIT_S: Final = 0.15  # The limit allows for at most this much of the latency's rise.
 LEAVER_WAIT_SHARE: Final = 1 / 8  # After visitors have left, it allows for at most this share of their wait,
 LATENCY_S_MIN: Final = 0.05  # but at least for this latency.
-ANSWERS_KEPT_S: Final = 15.0  # An older front is from before the page was quick, when its answers were not counted.
+# If the front is older than this, the detector has not followed requests lately, so the rate of arrivals replaces that of
+# answers.
+ANSWERS_KEPT_S: Final = 15.0
 
-READING_S: Final = 1  # between two updates of a usual rate
+READING_S: Final = 1  # A usual rate is updated at most this often.
 MEMORY: Final = 0.9  # the weight that the past keeps in a usual rate after a second
 
 
@@ -81,6 +88,8 @@ class _Evidence(NamedTuple):
         return self.rise_s >= needed.rise_s and self.expected_rise_s >= needed.expected_rise_s and self.excess >= needed.excess
 
 
+# The least evidence that proves a queue. In a surge, 60 ms of rise suffice if the backlog promises 0.5 s, and 1.25 times the
+# present latency. Without a surge, a slowing dependency is the likelier cause, so all three thresholds are much higher.
 IN_A_SURGE: Final = _Evidence(rise_s=0.06, expected_rise_s=0.5, excess=1.25)
 AT_THE_USUAL_RATE: Final = _Evidence(rise_s=1.0, expected_rise_s=10.0, excess=2.0)
 
@@ -89,25 +98,29 @@ AT_THE_USUAL_RATE: Final = _Evidence(rise_s=1.0, expected_rise_s=10.0, excess=2.
 class _Rise:
     """A series of ever later answers."""
 
-    from_s: float  # the latency before it
+    from_s: float  # the latency before the rise
     step_s: float  # the latency at its last step
     stepped_s: float  # the time of that step
     steps: int = 0
-    answers: int = 0  # since its first step
+    answers: int = 0  # the answers since the first step
     judged_s: float = 0.0  # when it was last judged
     # The state at its first step, with which later counts are compared:
-    began_s: float = 0.0
-    front_s: float = 0.0
+    began_s: float = 0.0  # the time of the first step
+    front_s: float = 0.0  # when the front of that time was sent
     backlog: int = 0
     arrived: int = 0
     usual_per_s: float = 0.0  # the usual rate of arrivals
     responded: int = 0
-    responded_per_s: float = 0.0
+    responded_per_s: float = 0.0  # the rate of responses before the rise
 
 
 @dataclass(slots=True)
 class _UsualRate:
-    """The rate of `count`, as the quotient of two sums in which old seconds fade."""
+    """A moving average of the rate of events. The owner increments `count` for each event, and calls `read` regularly.
+
+    The rate is `faded_count / faded_s`: the events and the seconds so far, both with weights that decay by MEMORY each second.
+    `read_s` and `read_count` are the time and the count at the last reading.
+    """
 
     read_s: float
     count: int = 0
@@ -132,24 +145,24 @@ class _UsualRate:
 
 
 class BacklogDetector:
-    """Follows `requests`, which has the times at which the unanswered requests were sent, in that order.
+    """Follows `requests`, the caller's dictionary of the times at which the unanswered requests were sent, in that order.
 
-    `answered` and `dropped` return the number of requests that the replicas can take if they have found a queue, and else 0.
+    `answered` and `dropped` return the number of requests that the replicas can take if a queue has been found, and otherwise 0.
     """
 
     def __init__(self, requests: dict[Hashable, float], now_s: float) -> None:
         self.front_s = -inf  # when the front was sent
-        self.latency_s = 0.0  # of the front
-        # The caller counts these, also for the requests that it leaves out, and calls `read_rates`.
+        self.latency_s = 0.0  # the front's latency
+        # The caller counts all arrivals and responses, also of requests that are not in `requests`, and calls `read_rates`.
         self.arrivals = _UsualRate(now_s)
         self.responses = _UsualRate(now_s)
         self.flood = FloodWatch()
-        self._watched_s = -inf
+        self._watched_s = -inf  # when the backlog was last checked for a flood
         self._answers = _UsualRate(now_s)
         self._requests = requests
         self._rise = _Rise(from_s=inf, step_s=inf, stepped_s=now_s)
-        self._expected_until_s = -inf
-        self._leavers = 0  # since the front has moved
+        self._expected_until_s = -inf  # Until this time, a queue that has ended is expected to return.
+        self._leavers = 0  # the visitors who have given up since the front last moved
 
     def read_rates(self, now_s: float) -> None:
         """Take `arrivals` and `responses` into their usual rates, unless that was done within the last second."""
@@ -159,11 +172,14 @@ class BacklogDetector:
             self.flood.read()
 
     def excuse(self) -> None:
-        """End the present rise, which has a known cause."""
+        """End the present rise, because the caller knows that it has another cause than a queue of this kind."""
         self._rise.step_s = inf  # The next answer counts as a fall.
 
     def expect_return(self, now_s: float) -> None:
-        """Note that a queue has ended. The usual rate includes its cause, so for a while no surge is needed to find it again."""
+        """Note that a queue has ended, and relax the test for a surge during the next EXPECTED_S.
+
+        The traffic that caused the queue has raised the usual rate, so its return would not look like a surge.
+        """
         self.excuse()
         self._expected_until_s = now_s + EXPECTED_S
 
@@ -172,7 +188,7 @@ class BacklogDetector:
         return count_sent_after(self._requests, time_s)
 
     def overtaken(self) -> int:
-        """Return the number of unanswered requests that were sent shortly before the front."""
+        """Return the number of unanswered requests that were sent before the front, by at most the front's latency."""
         return self.sent_after(self.front_s - self.latency_s) - self.sent_after(self.front_s)
 
     def begins_to_suspect(self, now_s: float) -> bool:
@@ -183,6 +199,7 @@ class BacklogDetector:
         backlog = self.sent_after(self.front_s)
         overdue_age_s = max(self.flood.overdue_s, self.latency_s)
         overdue = backlog - self.sent_after(now_s - overdue_age_s)
+        # The backlog that the usual rate of arrivals would have built up since the front was sent.
         usual_backlog = max(self.arrivals.per_s, self.arrivals.last_per_s) * (now_s - self.front_s)
         return self.flood.judge(backlog, overdue, usual_backlog, now_s)
 
@@ -224,7 +241,8 @@ class BacklogDetector:
             rise.arrived = self.arrivals.count
             rise.usual_per_s = self.arrivals.per_s
             rise.responded = self.responses.count
-            last_per_s = self.responses.last_per_s  # less its deviation, since one second may exceed the capacity by chance
+            # The last second's rate counts less one standard deviation, since one second may exceed the capacity by chance.
+            last_per_s = self.responses.last_per_s
             rise.responded_per_s = max(self.responses.per_s, last_per_s - sqrt(last_per_s))
             rise.answers = 0
 

@@ -1,10 +1,11 @@
-"""The waiting requests of one service, in which clients take turns.
+"""The reverse proxy's queue of the requests that wait for one service, in which clients take turns. A turn sends one request.
 
 As in FQ-CoDel (RFC 8290), a client that has begun to wait is *sparse* until it has had a quantum of turns. Sparse clients go
 first, and the others go round robin. So a client with few requests passes any number of another's. The queue is first in, first
 out otherwise, or last in, first out when the caller asks for it (Maurer, "Fail at Scale", 2015).
 
-A request waits in a *lane*, with those that need the same things, so that it does not hold up requests that need others.
+A *lane* groups the requests that need the same resource, such as a certain server. The caller takes requests only from the lanes
+whose resource is free, so a blocked lane does not hold up the others.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final, Generic, TypeVar
 
-QUANTUM: Final = 6  # the requests that a browser sends at once over HTTP/1.1
+QUANTUM: Final = 6  # A sparse client gets this many turns, which is how many requests a browser sends at once over HTTP/1.1.
 
 Request = TypeVar("Request", bound=Hashable)
 Lane = TypeVar("Lane", bound=Hashable)
@@ -23,7 +24,7 @@ Lane = TypeVar("Lane", bound=Hashable)
 
 @dataclass(eq=False, slots=True)
 class Entry(Generic[Request, Lane]):
-    """A waiting request."""
+    """A waiting request, which arrived at the time `since_s`."""
 
     request: Request
     client: Hashable
@@ -32,14 +33,17 @@ class Entry(Generic[Request, Lane]):
 
 
 class FairQueue(Generic[Request, Lane]):
-    """`entries` has the longest waiting request first, and `lanes` the number of requests in each lane that has any."""
+    """The waiting requests, indexed by arrival, by lane and by client.
+
+    `entries` has the longest waiting request first, and `lanes` has the number of requests in each lane that is not empty.
+    """
 
     def __init__(self) -> None:
         self.entries: OrderedDict[Request, Entry[Request, Lane]] = OrderedDict()
         self.lanes: dict[Lane, int] = {}
         self._by_client: dict[Hashable, dict[Lane, OrderedDict[Entry[Request, Lane], None]]] = {}
-        self._sparse: OrderedDict[Hashable, int] = OrderedDict()  # with the turns that each has left
-        self._others: OrderedDict[Hashable, None] = OrderedDict()
+        self._sparse: OrderedDict[Hashable, int] = OrderedDict()  # the sparse clients, with the turns that each has left
+        self._others: OrderedDict[Hashable, None] = OrderedDict()  # the other clients, in round-robin order
 
     def add(self, entry: Entry[Request, Lane], *, newest_first: bool) -> None:
         """Add a request that has just arrived."""
@@ -49,7 +53,7 @@ class FairQueue(Generic[Request, Lane]):
             self._by_client[entry.client] = {}
             self._sparse[entry.client] = QUANTUM
         elif newest_first and entry.client in self._sparse:
-            self._sparse.move_to_end(entry.client)
+            self._sparse.move_to_end(entry.client)  # `take` then reads the sparse clients from the end.
         self._by_client[entry.client].setdefault(entry.lane, OrderedDict())[entry] = None
 
     def remove(self, entry: Entry[Request, Lane]) -> None:

@@ -1,6 +1,6 @@
-"""Suspects a queue inside a replica before its responses can prove one (backlog_detector.py).
+"""Lets the reverse proxy suspect a queue inside a replica (one running copy of a service) before responses can prove the queue.
 
-The proof takes several responses, and meanwhile a flood adds many seconds of work that no proxy can take back. A flood is
+The proof takes several responses. Meanwhile a *flood* of requests adds many seconds of work that cannot be taken back. A flood is
 suspected if requests suddenly come much faster, and several are overdue although the replica keeps answering. While the suspicion
 lasts, the proxy sends no more requests than the replica has already. A suspicion is brief and rare, so it costs a healthy service
 little.
@@ -15,16 +15,16 @@ from typing import Final
 
 RATE_FACTOR: Final = 3.0  # A flood has this many times the usual rate of requests.
 OVERDUE_FACTOR: Final = 1.1  # A request is overdue after this many times the highest usual latency.
-OVERDUE_MIN: Final = 4  # requests that must be overdue
+OVERDUE_MIN: Final = 4  # A suspicion needs at least this many overdue requests.
 # A full replica keeps answering. A silence of this many times the highest usual latency means slower requests, not a flood.
 SILENCE_FACTOR: Final = 4.0
 SUSPICION_S: Final = 1.2  # the longest that a suspicion lasts
-PAUSE_S: Final = 20.0  # between two suspicions
+PAUSE_S: Final = 20.0  # the least time between the starts of two suspicions
 MEMORY: Final = 0.9  # the share of the highest usual latency that is kept at each reading
 
 
 class FloodWatch:
-    """Follows the latencies of one page or service."""
+    """Follows the latencies of one service, or of a group of its paths, and holds the state of the suspicion."""
 
     def __init__(self) -> None:
         self._highest_s = 0.0  # the highest usual latency, as of the last reading
@@ -39,7 +39,9 @@ class FloodWatch:
         self._recent_s = max(self._recent_s, latency_s)
 
     def read(self) -> None:
-        """Count the latencies since the last reading as usual."""
+        """Take a *reading*: fold the latencies since the last reading into the highest usual latency. Call it about once a
+        second.
+        """
         if self._recent_s:
             self._highest_s = max(MEMORY * self._highest_s, self._recent_s)
             self._recent_s = 0.0
@@ -59,6 +61,7 @@ class FloodWatch:
         `backlog` counts the requests that wait in the replica, and `overdue` those of them that are overdue. `usual` is what the
         backlog would be at the usual rate of requests.
         """
+        # OVERDUE_MIN is added so that a few requests to a nearly idle service are no flood.
         if overdue < OVERDUE_MIN or backlog < RATE_FACTOR * usual + OVERDUE_MIN:
             return False
         self._began_s = now_s

@@ -1,8 +1,12 @@
-"""`Gate` decides for one service whether a request is sent, waits or is refused.
+"""`Gate` decides for one service of the reverse proxy whether a request is sent, waits or is refused.
+
+A *replica* is one running copy of a service, to which the proxy forwards requests. A *place* is the capacity for one more
+unanswered request under a concurrency limit. `now_s` is always the time of a monotonic clock.
 
 A request needs a place at a replica, and one within the latency limits of the service and of its *page*, which is the first
 segment of its path. A latency limit (latency_limit.py) caps the unanswered requests once a queue has shown inside the replicas.
-The limits leave out *quick* pages, whose responses all come at once. Those evidently pass no bottleneck and would hide one, and
+A limit is *proven* if it rests on measured responses, and not only on the suspicion of a flood.
+The limits leave out *quick* pages, whose responses all come at once. Such pages pass no bottleneck and would hide one, and
 counting them would cost the most CPU.
 
 Requests without a place wait in a `FairQueue`. `Overload` decides when that serves the newest first, and when it refuses.
@@ -12,7 +16,7 @@ The caller's duties:
 1. It sends a request at once if `is_open` and its replica is not full, and otherwise calls `hold`.
 2. It calls `sent`, and later `answered_quickly` or `dropped`, for each request. `leave` removes one that is waiting.
 3. Whenever a place may have become free, it sends what `take` returns, until that is None. So no waiting request could be sent,
-   and one that finds a place on arrival passes nobody who could have had it.
+   and an arriving request that finds a free place does not take it from a waiting request.
 4. It calls `tick` many times a second while `needs_ticks`, and refuses the requests that this returns.
 """
 
@@ -29,25 +33,28 @@ from loggos.proxy.admission.latency_limit import LatencyLimit
 from loggos.proxy.admission.overload import Overload
 
 QUICK_S: Final = 0.03  # A response within this time is quick.
-QUICK_AFTER_S: Final = 1.0  # A page is quick once all its responses have been for this long,
+QUICK_AFTER_S: Final = 1.0  # A page is quick once all its responses have been quick for this long,
 QUICK_AFTER_RESPONSES: Final = 250  # or this many in a row, so that a busy proxy's own short pauses cost little.
-PAGES_MAX: Final = 64  # further ones count as one page
-PAGE_MEMORY_S: Final = 60.0  # for which an unused page is remembered
-SWEEP_S: Final = PAGE_MEMORY_S / 4  # between two searches for unused pages
-YIELD_S: Final = 1.0  # for which a page goes last after a slow download. Its next turn then comes, however busy the others are.
+PAGES_MAX: Final = 64  # Pages beyond this number share a single `Page`.
+PAGE_MEMORY_S: Final = 60.0  # An unused page is remembered for at least this long.
+SWEEP_S: Final = PAGE_MEMORY_S / 4  # the least time between two searches for unused pages
+# A page goes last in the queue for this long after a download by a slow client. The page's next turn then comes, however busy the
+# other pages are.
+YIELD_S: Final = 1.0
 # Matches a path's first segment, with any "/api" and "/v2" before it.
 _PAGE: Final = re.compile(rb"(?:/(?:api|v[0-9]{1,2})(?=/)){0,2}/?[^/?]{0,40}")
 
 
 class Page(LatencyLimit):
-    """The requests whose paths begin alike."""
+    """The latency limit of the requests whose paths have the same first segment, and whether their responses are quick."""
 
     def __init__(self, now_s: float) -> None:
         super().__init__(now_s)
         self.is_quick = False
         self._slow_s = -inf  # when the last response came that was not quick
-        self._quick_responses = 0  # since then
-        self.downloaded_s = -inf  # when a replica last ended a response that was far ahead of its client. The caller sets this.
+        self._quick_responses = 0  # the quick responses since `_slow_s`
+        # When a replica last finished a response of which a slow client had much left to read. The caller sets this.
+        self.downloaded_s = -inf
 
     def note_latency(self, latency_s: float, now_s: float) -> None:
         """Update `is_quick`."""
@@ -96,7 +103,7 @@ class Gate(Generic[Request]):
         return page
 
     def _add_page(self, name: bytes, now_s: float) -> Page:
-        """Return a further page, or the one for all others if there is no space even without the unused pages."""
+        """Create and return a page. If PAGES_MAX are in use even after forgetting the unused ones, return the shared page."""
         if len(self._pages) >= PAGES_MAX and now_s - self._swept_s > SWEEP_S:
             self._swept_s = now_s
             recent_s = now_s - PAGE_MEMORY_S
@@ -107,6 +114,7 @@ class Gate(Generic[Request]):
         return self._pages.setdefault(name, Page(now_s))
 
     def _limits(self) -> list[LatencyLimit]:
+        """Return the latency limits that are in force."""
         return [each for each in (self._whole, self._other_pages, *self._pages.values()) if each.is_limited]
 
     def scale(self, factor: float) -> None:
@@ -125,25 +133,32 @@ class Gate(Generic[Request]):
         return page.is_quick or not self.finds_limits or not (page.is_full or self._whole.is_full)
 
     def sent(self, request: Request, page: Page, now_s: float) -> None:
-        """Count a request to a page that is not quick, whose response depends only on the service."""
+        """Count a request that was sent. The caller leaves out quick pages, and uploads, whose latency depends on the client."""
         page.sent(request, now_s)
         self._whole.sent(request, now_s)
 
     def answered(self, request: Request, page: Page, latency_s: float, now_s: float, is_explained: bool) -> None:
-        """Note that a request's response has begun. Its latency `is_explained` if it has waited for a worker."""
+        """Note that a request's response has begun.
+
+        `is_explained` means that the request has waited for a replica's worker. The replica's own limit handles that wait, so the
+        latency is no evidence of a queue behind the workers.
+        """
         if is_explained:
             page.detector.excuse()
             self._whole.detector.excuse()
+        # Under a limit, the latency includes waiting inside the replica. `Overload` takes 0 as a latency that it must ignore.
         self.overload.answered(0.0 if self.is_limited(page) else latency_s, now_s)
         page.note_latency(latency_s, now_s)
         was_proven = page.is_proven
         page.answered(request, now_s)
         self._whole.answered(request, now_s)
+        # The page's bottleneck may be shared by the other pages, so the service may need a limit too.
         if page.is_proven and not was_proven:
             self._whole.join(page, now_s)
 
     def answered_quickly(self, request: Request, page: Page, latency_s: float, now_s: float) -> bool:
-        """Count any response. Return True if it is that of a quick page, and otherwise the caller must pass it to `answered`."""
+        """Count any response, and return whether it is a quick response of a quick page. If not, the caller must call `answered`.
+        """
         page.detector.responses.count += 1
         self._responses.count += 1
         if page.is_quick and latency_s < QUICK_S and request not in page.requests:
@@ -161,7 +176,8 @@ class Gate(Generic[Request]):
     # --- the queue --------------------------------------------------------------------------------------------------------------
 
     def hold(self, request: Request, client: Hashable, lane: Lane, now_s: float) -> Request | None:
-        """Add a request to the queue. If that is full, return the request that must be refused for it."""
+        """Add a request to the queue. If the queue was full, return the request that was removed for it, which must be refused.
+        """
         displaced = None
         if len(self.queue.entries) >= self._length_max:
             displaced = self.queue.oldest_of(client)
@@ -205,11 +221,16 @@ class Gate(Generic[Request]):
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether a request waits, or a state must end."""
+        """Whether `tick` has work to do: a request waits, or an overload or a latency limit is in force and must be ended in
+        time.
+        """
         return bool(self.queue.entries) or self.overload.serves_newest or bool(self._limits())
 
     def tick(self, now_s: float, wall_s: float) -> list[Request]:
-        """Let time pass, and remove and return the requests to refuse. A request that is still next in line is not refused."""
+        """Let time pass, and remove and return the requests to refuse. A request that is still next in line is not refused.
+
+        `wall_s` is the wall clock, by which the proxies of all nodes test their latency limits at the same moments.
+        """
         for limit in self._limits():
             limit.tick(now_s, wall_s)
         oldest = next(iter(self.queue.entries.values()), None)

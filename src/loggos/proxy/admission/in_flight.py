@@ -1,6 +1,7 @@
-"""Counts among the unanswered requests, which the proxy's limits keep as a dictionary of the times at which they were sent.
+"""Counts how many of the reverse proxy's unanswered requests were sent recently. Its concurrency limits use this count.
 
-Requests are inserted as they are sent, so the dictionary is ordered by time, and a count can stop at the first older one.
+The requests are a dictionary that maps each request to the time at which it was sent. They are inserted as they are sent, so the
+dictionary is ordered by time, and a count from its end can stop at the first older request.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """Limits the unanswered requests at a bottleneck inside replicas, such as a pool of connections in an asynchronous server.
 
-replica_limit.py finds how many workers a replica has, but cannot see a queue behind them. This limit finds one from latencies:
+A *replica* is one running copy of a service, and each node has a reverse proxy in front of the replicas. A proxy keeps one such
+limit for each service, and one for each *page* (the requests whose paths begin alike). The limit is found from latencies:
 
-1. There is no limit until backlog_detector.py has *proven* a queue. While it only suspects a flood, the limit is the number of
-   requests that have been sent already, and ends with the suspicion.
+1. There is no limit until the `BacklogDetector` has *proven* a queue from rising latencies. While the detector only suspects a
+   sudden flood of requests, the limit is the number of requests that have been sent already, and ends with the suspicion.
 2. A proven limit is tested for as long as it holds requests back. It alternates between a *high phase* at its value and a *low
    phase* at half of that. If the latency halves too, the requests only wait for each other, and the limit falls. If the latency
    stays, the limit rises. The phases follow the wall clock, so that all proxies make the test together.
@@ -24,7 +25,7 @@ from typing import Final
 
 from loggos.proxy.admission.backlog_detector import BacklogDetector
 
-LIMIT_MIN: Final = 2
+LIMIT_MIN: Final = 2  # requests, so that the low phase still allows 1
 UNNEEDED_S: Final = 1.5  # A limit ends after this time unused. Long polls could otherwise fill one that a burst has left behind.
 
 # An answer within both of these has bypassed the bottleneck, as through a cache, and is ignored.
@@ -36,15 +37,16 @@ PHASE_S: Final = 2.0  # the shortest phase
 PHASE_LATENCIES: Final = 1.5  # A phase must last for this many latencies,
 PHASE_FACTOR: Final = 4  # and is multiplied by this until it does.
 SETTLING: Final = 0.4  # the first share of a phase, which is not sampled, because the requests of other pages still adjust to it
-NEEDED_PHASES: Final = 1.5  # A limit that was reached within this many phases was reached in the last high one.
+# A limit counts as needed for this many phases after it was reached, which spans the low phase after a high phase.
+NEEDED_PHASES: Final = 1.5
 
 # How the test changes the limit. The ratio is the low phase's latency divided by the high phase's.
 RATIO: Final = 0.6  # At this ratio, half the limit just keeps the bottleneck busy, and the limit stays.
 RATIO_MIN: Final = 1 / 2  # Half the limit can at most halve the latency.
-SLACK_S: Final = 0.02  # is added to the low phase's latency, so that a fast service keeps a generous limit
+SLACK_S: Final = 0.02  # This is added to the low phase's latency, so that a fast service keeps a generous limit.
 CHANGE_MAX: Final = 3.0  # the largest factor by which one test raises the limit
-SAMPLES_MIN: Final = 4  # in each phase
-SAMPLES_FOR_HALF_A_STEP: Final = 4  # Few samples are noisy, and change the limit less.
+SAMPLES_MIN: Final = 4  # The limit changes only if each phase has this many latency samples.
+SAMPLES_FOR_HALF_A_STEP: Final = 4  # Few samples are noisy. With this many, half of the change is applied, on a log scale.
 
 # When a request is parked.
 PARKED_LATENCIES: Final = 4.0  # It has taken this many times as long as others,
@@ -70,22 +72,23 @@ class _Mean:
 
 
 class LatencyLimit:
-    """The requests of one proxy to a service, or to one of its pages, until their responses begin."""
+    """Counts and limits the requests of one proxy to a service, or to one of its pages, until their responses begin."""
 
     def __init__(self, now_s: float) -> None:
-        self.requests: dict[Hashable, float] = {}  # with the times at which they were sent
+        self.requests: dict[Hashable, float] = {}  # the unanswered requests, with the times at which they were sent
         self.detector = BacklogDetector(self.requests, now_s)
-        self.limit = inf  # in the present phase
+        self.limit = inf  # the number of requests that the present phase allows
         self.is_limited = False
         self.is_proven = False  # the limit rests on more than a suspicion
-        self._slow_until_s = -inf  # quick answers are the exception until then
+        self._slow_until_s = -inf  # Until this time requests are known to be slow, so a quick answer has bypassed the bottleneck.
         self._high = 0.0  # the limit in the high phase, before rounding
-        self._is_low = False  # the present phase
+        self._is_low = False  # whether the present phase is the low phase
         self._settled_s = 0.0  # from when the latency shows the present phase
-        self._needed_s = -inf  # when the whole limit last held a request back
-        self._ends_s = 0.0
+        self._needed_s = -inf  # when the limit was last reached in a high phase
+        self._ends_s = 0.0  # when the limit ends, unless it is reached again
         self._young_until_s = 0.0
-        self._tested: dict[Hashable, _Mean] = {}  # the requests that filled the limit, with the samples of their phase
+        # The requests that filled the limit, each with the samples of its phase. Only their latencies show the limit's effect.
+        self._tested: dict[Hashable, _Mean] = {}
         self._low_samples = _Mean()
         self._high_samples = _Mean()
 
@@ -138,7 +141,9 @@ class LatencyLimit:
     def join(self, part: LatencyLimit, now_s: float) -> None:
         """Begin a limit for the whole service, because `part`, the limit of one of its pages, has just been proven.
 
-        This happens only if the other pages do not overtake that page. The limit is the page's, scaled by the backlogs.
+        A detector's *backlog* is the unanswered requests that have not been overtaken. If the service's backlog is smaller than
+        the page's, other pages overtake that page and so do not share its bottleneck, and nothing happens. Otherwise the service
+        gets the page's limit, scaled by the ratio of the backlogs.
         """
         backlog = self.detector.sent_after(self.detector.front_s)
         part_backlog = part.detector.sent_after(part.detector.front_s)
@@ -165,6 +170,7 @@ class LatencyLimit:
         self._enter(is_low=self._is_low)
 
     def _enter(self, *, is_low: bool) -> None:
+        """Enter a phase. The limit is rounded up to an even number, so that the low phase has exactly half of it."""
         self._is_low = is_low
         half = ceil(self._high / 2)
         self.limit = half if is_low else 2 * half
@@ -216,6 +222,7 @@ class LatencyLimit:
         if count < SAMPLES_MIN or not high.total_s:
             return
         ratio = max((low.mean_s + SLACK_S) / high.mean_s, RATIO_MIN)
+        # A ratio above RATIO raises the limit, and a ratio below lowers it. Squaring enlarges the step in both directions.
         change = min((ratio / RATIO) ** 2, CHANGE_MAX)
         confidence = count / (count + SAMPLES_FOR_HALF_A_STEP)  # from 0 to 1
         self._set(self._high * change**confidence)

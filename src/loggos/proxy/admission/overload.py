@@ -1,4 +1,8 @@
-"""Decides whether the proxy's queue for a service holds a burst or an overload.
+"""Decides whether the reverse proxy's queue for a service holds a burst or an overload.
+
+Requests wait in the queue until they are *passed* on to a *replica*, which is one running copy of the service. A *leaver* is a
+visitor who gives up waiting. A *pool of patient clients* is a fixed number of clients that each wait for a response before they
+send again. Such a pool can keep a queue long but cannot make it grow, so it is no overload.
 
 A burst, however large, ends by itself, so its requests are served oldest first, and none is refused. In an overload the queue
 never ends, and the oldest visitors have left by their turn. `Overload` reacts in two stages:
@@ -23,24 +27,26 @@ from math import inf, sqrt
 from typing import Final, NamedTuple
 
 SAMPLE_S: Final = 0.25
-INTERVALS_S: Final = (1, 2, 6)  # the longer ones are for few or slow requests, and for slight overloads
-INTERVALS_TO_REORDER: Final = 2
-INTERVALS_TO_REFUSE: Final = 4  # a burst that takes a moment to arrive touches two or three
+INTERVALS_S: Final = (1, 2, 6)  # The longer intervals detect growth with few or slow requests, and slight overloads.
+INTERVALS_TO_REORDER: Final = 2  # After growth in this many intervals in a row, the newest request goes first.
+INTERVALS_TO_REFUSE: Final = 4  # Refusing needs more intervals, because even a burst may take 2 or 3 to arrive.
 DEVIATIONS: Final = 2.5  # The growth must exceed this many standard deviations of a queue that is merely busy.
 EVEN_SHARE: Final = 0.1  # An interval that has grown by less than this share of the largest growth has grown by mere chance.
 STEEP: Final = 4  # A steep growth is this many times the requests that were passed on,
 STEEP_GROWTH_MIN: Final = 45  # and at least this many requests,
 STEEP_S: Final = 1  # within this time.
 WAIT_S_MIN: Final = 1.0  # Growth is examined only once the oldest request has waited for this long.
-BOTTLENECK_WAIT_S: Final = 0.7  # after which the oldest request is passed over, if it must also wait in the replica
-LENGTH_MIN: Final = 50  # for refusing. A shorter queue that nobody leaves may be all that a pool of patient clients sends.
+# If the replicas have a bottleneck, the newest request may go first once the oldest has waited for this long.
+BOTTLENECK_WAIT_S: Final = 0.7
+# Refusing needs a queue of this length, or leavers. A shorter queue may be all that a pool of patient clients sends.
+LENGTH_MIN: Final = 50
 GAVE_UP_S: Final = 0.25  # A visitor who leaves earlier has changed their mind, and has not given up.
-LEAVERS_MIN: Final = 3  # visitors who have given up, from which the newest request goes first
-MANY_LEAVERS: Final = 10  # from which a growth for INTERVALS_TO_REORDER suffices for refusing
+LEAVERS_MIN: Final = 3  # With this many leavers, the newest request goes first.
+MANY_LEAVERS: Final = 10  # With this many leavers, growth in INTERVALS_TO_REORDER intervals suffices for refusing.
 PATIENCE_S_MIN: Final = 1.5  # the bounds on `patience_s`
 PATIENCE_S_MAX: Final = 3.0
 CALM_S: Final = 3.0
-FADING_S: Final = 15.0  # after which earlier latencies count half
+FADING_S: Final = 15.0  # The weight of earlier latencies is halved this often.
 
 
 class _Counts(NamedTuple):
@@ -53,7 +59,11 @@ class _Counts(NamedTuple):
 
 
 def _growth(start: _Counts, end: _Counts) -> int:
-    """Return by how much the queue has grown, without the requests that wait in it instead of at the replicas."""
+    """Return by how much the queue has grown between two samples.
+
+    If the replicas hold fewer requests than before, as after a concurrency limit has fallen, requests merely wait in a different
+    place. That part does not count as growth.
+    """
     arrived = end.arrived - start.arrived
     passed = end.passed - start.passed
     moved_from_replicas = max(start.at_replicas - end.at_replicas, 0)
@@ -73,11 +83,11 @@ class Overload:
         self._leavers = 0
         # The most unanswered requests since a bottleneck was found. A pool of patient clients soon reaches its maximum.
         self._most = 0
-        self._lost_s = -inf
+        self._lost_s = -inf  # when a request was last lost, or a stage was last entered
         self._answered = 0
         self._latencies_s = 0.0  # the fading sum of the answers' latencies
-        self._squares = 0.0  # the same for their squares
-        self._fades_s = -inf
+        self._squares = 0.0  # the fading sum of the squares of those latencies
+        self._fades_s = -inf  # when both sums are next halved
 
     def answered(self, latency_s: float, now_s: float) -> None:
         """Count an answer of a replica. A latency of 0 stands for one that says nothing about the request's own work."""
@@ -114,7 +124,11 @@ class Overload:
         self._lost_s = now_s
 
     def tick(self, now_s: float, length: int, at_replicas: int, oldest_wait_s: float, has_bottleneck: bool) -> None:
-        """Update the state of a queue of `length` requests. A service `has_bottleneck` if a queue has grown in its replicas."""
+        """Update both stages.
+
+        The queue has `length` requests, and the replicas have `at_replicas` more. The service `has_bottleneck` if a queue has
+        been detected inside its replicas.
+        """
         if now_s - self._lost_s > CALM_S:
             self.serves_newest = self.refuses = False
             self._leavers = 0

@@ -1,5 +1,8 @@
 """Finds how many requests one replica can work on, by measuring how long a connection waits for a worker.
 
+A *replica* is one running copy of a service, such as a gunicorn server. The reverse proxy holds back the requests that exceed the
+replica's limit. A *place* is the capacity for one request under the limit. This module does no I/O: the caller sends the pings.
+
 A *ping* is a connection on which the proxy sends nothing but its FIN. It passes through the server's own queues as a request
 does, and the worker that gets it closes it without running the application. So its delay is the wait for a worker, whatever the
 requests cost and whichever proxy sent them, and all requests that were sent before it have begun once it returns.
@@ -21,26 +24,30 @@ from typing import Final
 
 from loggos.proxy.admission.in_flight import count_sent_after
 
-TARGET_S: Final = 0.1  # of waiting in the replica, which keeps its workers busy while the next request is on its way
-LATE_S: Final = 1.5 * TARGET_S  # without an answer to a ping, after which the number of requests must not grow
+# A request should wait in the replica for about this long, which keeps the workers busy while the next request is on its way.
+TARGET_S: Final = 0.1
+LATE_S: Final = 1.5 * TARGET_S  # While a ping has been open for longer than this, the number of requests must not grow.
 INITIAL: Final = 8  # the limit before the first ping
 
 # The spare places.
-GROWTH_MAX: Final = 4.0  # the largest factor by which one ping raises them
-SPARE_MIN: Final = 2  # without an overload, so that the proxies which share a replica get about equal parts of it
+GROWTH_MAX: Final = 4.0  # the largest factor by which one ping raises the spare places
+# Without an overload, at least this many places are spare, so that the proxies which share a replica get about equal parts.
+SPARE_MIN: Final = 2
 SLOW_S: Final = 3 * TARGET_S  # In an overload, a ping's delay beyond this shows that slow requests have all the workers.
 CAUTIOUS_S: Final = 2.0  # For this long after slow requests have shown,
 CAUTIOUS_SPARE: Final = 2.0  # there are at most this many spare places.
 
 # When pings are sent.
-PAUSE_S: Final = 0.2  # between pings while the limit is not reached
-CHECK_S: Final = 0.01  # between two checks whether a ping is due or late
-PINGS_MAX: Final = 16  # at a time. A further ping may find a free process of the server, or a network that works again.
-FURTHER_PING_S: Final = 0.5  # times the open pings. They must not fill the listen queue of a server that accepts slowly.
+PAUSE_S: Final = 0.2  # the time between pings while the limit is not reached
+CHECK_S: Final = 0.01  # the time between two checks whether a ping is due or late
+# At most this many pings are open. A further ping may find a free process of the server, or a network that works again.
+PINGS_MAX: Final = 16
+# The pause before a further ping is this times the number of open pings, so that they do not fill a slow server's listen queue.
+FURTHER_PING_S: Final = 0.5
 
 # Whether a server closes pings.
-TIMEOUT_S_MIN: Final = 1.0  # It does if a ping returns sooner than this, since no timeout is that short.
-IGNORED_PINGS: Final = 4  # It does not if this many pings are open,
+TIMEOUT_S_MIN: Final = 1.0  # The server does if a ping returns sooner than this, since no idle timeout is that short.
+IGNORED_PINGS: Final = 4  # The server does not if this many pings are open,
 IGNORED_S: Final = 2.0  # and it answers a request that was sent this long after the first of them.
 
 EXPLAINED_SHARE: Final = 1 / 4  # The wait for a worker explains a request's latency if it is more than this share of it.
@@ -48,7 +55,7 @@ EXPLAINED_SHARE: Final = 1 / 4  # The wait for a worker explains a request's lat
 
 @dataclass(eq=False, slots=True)
 class Ping:
-    """One ping, whose delay shows how long the replica takes to begin `ahead` of this proxy's requests."""
+    """One ping. `ahead` of this proxy's requests may wait before it, so its delay shows how fast the replica begins those."""
 
     sent_s: float
     ahead: int
@@ -56,7 +63,7 @@ class Ping:
 
 
 class ReplicaLimit:
-    """The requests of one proxy at one replica. With `fixed`, that is the limit, and there are no pings.
+    """Counts and limits the requests of one proxy at one replica. A nonzero `fixed` is the limit, and no pings are sent.
 
     Some servers, such as Hypercorn, keep an empty connection until a timeout. So the limit applies only if the server is known
     to be one that `closes_pings`. While that is unknown (None), the first ping goes before the first request, and the limit ends
@@ -70,29 +77,29 @@ class ReplicaLimit:
 
     def __init__(self, fixed: float = 0, closes_pings: bool | None = None) -> None:
         self.closes_pings = closes_pings
-        self.requests: dict[Hashable, float] = {}  # with the times at which they were sent, in that order
+        self.requests: dict[Hashable, float] = {}  # the unanswered requests with the times at which they were sent, in order
         self._found = INITIAL  # the limit according to the pings, before the lost requests are subtracted
         self._spare = float(INITIAL)  # the places that the last ping has added to the requests that had begun
         # Lost requests keep their places, or the proxy would fill the replica's queue again with requests whose visitors are
         # about to leave.
         self._lost_s: list[float] = []  # when the requests were sent that have ended, but may still wait in the replica
-        self._pings: list[Ping] = []  # those that are open, the oldest first
+        self._pings: list[Ping] = []  # the open pings, the oldest first
         self._ping_due_s = -inf
-        self._check_s = -inf
-        self._delay_s = 0.0  # of the last ping
+        self._check_s = -inf  # when `next_ping` must next be called
+        self._delay_s = 0.0  # the delay of the last ping that has returned
         self._cautious_until_s = -inf
         # A request on an open connection can overtake one that must be accepted, so only a ping proves that requests have begun.
         self._begun_s = -inf  # when the last ping that has returned was sent
-        self._answered_s = -inf  # the same for a ping or a request
+        self._answered_s = -inf  # the latest time at which a returned ping or an answered request was sent
         self.configure(fixed)
 
     def configure(self, fixed: float) -> None:
-        """Set the limit by hand, which may be infinite, or have it found with 0."""
+        """Set a fixed limit, which may be infinite. With 0, the pings find the limit."""
         self._fixed = fixed
         self._set(self._found)
 
     def begin_like(self, other: ReplicaLimit) -> None:
-        """Take over what is known of another replica, since in an overload all proxies fill this one in its first moment."""
+        """Start a new replica from another replica's limit, since in an overload all proxies fill a new replica at once."""
         self.closes_pings = other.closes_pings
         self._spare = min(self._spare, other._spare)
         self._cautious_until_s = other._cautious_until_s
@@ -178,7 +185,7 @@ class ReplicaLimit:
         return possibly_waiting > 1
 
     def _check_late(self, now_s: float) -> bool:
-        """Stop the growth if the first ping is late, and return whether a further ping is due."""
+        """Freeze the limit if the oldest open ping is late, and return whether a further ping is due."""
         first = self._pings[0]
         if not first.is_late and now_s - first.sent_s > LATE_S:
             first.is_late = True
@@ -192,14 +199,14 @@ class ReplicaLimit:
 
     def ping_returned(self, ping: Ping, now_s: float, delay_s: float, *, is_overloaded: bool = False) -> None:
         """Adapt the limit to a ping that waited for `delay_s`, without the network's round trips."""
-        if ping not in self._pings:  # a later one has returned
+        if ping not in self._pings:  # A later ping has already returned.
             return
         del self._pings[: self._pings.index(ping) + 1]
         self.closes_pings = self.closes_pings or delay_s < TIMEOUT_S_MIN
         self._ping_due_s = now_s + PAUSE_S
         self._begun_s = max(self._begun_s, ping.sent_s)
         self._answered_s = max(self._answered_s, ping.sent_s)
-        working = len(self.requests) - self._sent_after(ping.sent_s)
+        working = len(self.requests) - self._sent_after(ping.sent_s)  # These requests preceded the ping, so they have begun.
         self._delay_s = delay_s
         self._adapt_spare(ping, now_s, is_overloaded=is_overloaded)
         spare = self._spare if is_overloaded else max(self._spare, SPARE_MIN)
@@ -218,7 +225,7 @@ class ReplicaLimit:
             self._spare = min(self._spare, CAUTIOUS_SPARE)
 
     def forget(self, ping: Ping) -> None:
-        """Give a ping up, unless it has returned."""
+        """Give up a ping that has failed or was cancelled, and free the places of lost requests. A returned ping is ignored."""
         if ping in self._pings:
             self._pings.remove(ping)
             self._lost_s.clear()

@@ -1,7 +1,8 @@
-"""Decodes a client's field blocks (HPACK, RFC 7541), without I/O.
+"""Decodes the compressed request headers (*field blocks*) of the reverse proxy's HTTP/2 clients (HPACK, RFC 7541), without I/O.
 
-The tables and the Huffman code are hpack's. Its `Decoder` is not used, because its calls, objects and log records for each field
-took a third of a browser's request. Nearly all of a browser's fields are one byte, which needs only a lookup here.
+The tables and the Huffman code come from the library hpack. Its `Decoder` is not used, because its calls, objects and log records
+for each field took a third of the CPU time of a browser's request. Nearly all of a browser's fields are a one-byte index into a
+table, which needs only a lookup here.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from hpack.table import HeaderTable
 Field = tuple[bytes, bytes]
 
 _STATIC: Final = HeaderTable.STATIC_TABLE
-_FIELD_OVERHEAD_BYTES: Final = 32  # RFC 9113, section 6.5.2
+_FIELD_OVERHEAD_BYTES: Final = 32  # Each field counts this much more towards the size limit (RFC 9113, section 6.5.2).
 # The lowest first byte of each representation (section 6). Below these are the literals that are not added to the table.
 _INDEXED: Final = 0x80
 _ADDED_LITERAL: Final = 0x40
@@ -27,9 +28,9 @@ _ADDED_LITERAL_BITS: Final = 6
 _SIZE_UPDATE_BITS: Final = 5
 _OTHER_LITERAL_BITS: Final = 4
 _STRING_SIZE_BITS: Final = 7
-_HUFFMAN: Final = 0x80  # in a string's first byte
-_FIRST_DYNAMIC: Final = _INDEXED + len(_STATIC) + 1
-_LONG_INDEX: Final = 0xFF  # it continues in the next byte
+_HUFFMAN: Final = 0x80  # This bit of a string's first byte is set if the string is Huffman-coded.
+_FIRST_DYNAMIC: Final = _INDEXED + len(_STATIC) + 1  # the byte that refers to the dynamic table's first entry; indexes begin at 1
+_LONG_INDEX: Final = 0xFF  # This byte begins an index that continues in the next byte.
 
 
 def decode_block(block: bytes, table: HeaderTable, bytes_max: int) -> list[Field]:
@@ -72,7 +73,7 @@ def _read_field(block: bytes, at: int, table: HeaderTable) -> tuple[Field, int]:
         return table.get_by_index(index), at
     is_added = first >= _ADDED_LITERAL
     index, at = _read_number(block, at, _ADDED_LITERAL_BITS if is_added else _OTHER_LITERAL_BITS)
-    if index:
+    if index:  # The index gives the field's name. With 0, the name follows as a string.
         name, _ = table.get_by_index(index)
     else:
         name, at = _read_string(block, at)

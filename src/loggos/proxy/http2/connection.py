@@ -1,11 +1,15 @@
-"""A client's connection of HTTP/2. It has no exchange of its own: each of its streams has one.
+"""The reverse proxy's side of a client's HTTP/2 connection: handles its frames, and schedules its streams.
 
-One connection must not cost much more than the six of HTTP/1.1 that it replaces:
+Each stream carries one *exchange*, which is a request with its response. A *head* is the first line of an HTTP message with its
+header fields. A *trusted balancer* is a load balancer in front of the proxy whose X-Forwarded fields are accepted.
+
+One connection must not cost much more than the six HTTP/1.1 connections that a browser would open instead:
 
 - Its input is processed in turns, between which other clients are served.
 - Frames that cause work but serve no request, such as resets and pings, have a limited rate.
-- Only some of its streams are busy at a time. One counts for `busy_s`, and also while its response waits for the connection. So
-  pages of large images do not fill the proxy's memory, and event streams and long polls hold nothing up for long.
+- Only a limited number of its streams are *busy* at a time, and further requests wait before they begin. A stream is busy for
+  the first `busy_s` seconds of its request, and also while its response waits to be sent.
+  So pages of large images do not fill the proxy's memory, and event streams and long polls hold nothing up for long.
   A trusted balancer is exempt, because its streams belong to many visitors.
 
 Closed streams are not remembered, and frames for them are discarded (RFC 9113, section 5.1). Priorities are ignored: the streams
@@ -59,11 +63,13 @@ if TYPE_CHECKING:
     from loggos.proxy.exchange import Exchange
     from loggos.proxy.server import Proxy
 
-STREAMS_MAX: Final = 128  # at a time. RFC 9113, section 6.5.2, advises at least 100.
+STREAMS_MAX: Final = 128  # the open streams of one connection. RFC 9113, section 6.5.2, advises at least 100.
 BUSY_MAX: Final = 32  # busy streams of one connection
-CROWDED_BUSY_MAX: Final = 6  # while the busy streams of all connections fill their share of the memory
-TURN_S: Final = 0.002  # after which the rest of the input waits for other clients
-OVERHEAD_FRAMES_MAX: Final = 1000  # at once. A browser that leaves a page resets all of its streams.
+CROWDED_BUSY_MAX: Final = 6  # This replaces BUSY_MAX while the busy streams of all connections fill their share of memory.
+TURN_S: Final = 0.002  # After input has been processed for this long, other clients are served before the rest.
+# The burst and the rate of the frames that serve no request. The burst is large, because a browser that leaves a page resets all
+# of its streams.
+OVERHEAD_FRAMES_MAX: Final = 1000
 OVERHEAD_FRAMES_PER_S: Final = 100
 _FRAME_SETTING_MAX: Final = 2**24 - 1  # the largest frame size that a client may announce (RFC 9113, section 6.5.2)
 _NO_TABLE: Final = b"\x20"  # sets the dynamic table's size to 0, which suits any limit of the client (RFC 7541, section 6.3)
@@ -71,7 +77,11 @@ _SETTINGS: Final = {SettingsFrame.MAX_CONCURRENT_STREAMS: STREAMS_MAX, SettingsF
 
 
 class Http2Connection(ClientConnection):
-    """`stream_window` is what the client accepts of a stream at first, and `sent_s` is when it was last sent a part of a body."""
+    """A connection on which TLS has negotiated HTTP/2.
+
+    `stream_window` is the flow-control window with which each stream starts. `sent_s` is when the client was last sent a part of
+    any response's body.
+    """
 
     __slots__ = (
         "_block_start", "_busy", "_table", "_has_settings", "_is_scheduled", "_last_id", "_output",
@@ -85,24 +95,25 @@ class Http2Connection(ClientConnection):
         self.stream_window = FIRST_WINDOW_BYTES
         self.sent_s = 0.0
         self._reader = FrameReader()
-        self._table = HeaderTable()
+        self._table = HeaderTable()  # HPACK's dynamic table, for the client's requests
         self._heads_bytes = 0  # about the most that the client can have put into the table
         self._has_settings = False
-        self._last_id = 0
+        self._last_id = 0  # the highest id of a stream that the client has opened
         self._streams: dict[int, Stream] = {}
-        self._waiting: dict[Stream, None] = {}  # to begin
+        self._waiting: dict[Stream, None] = {}  # the streams whose requests have not begun, in order of arrival
         self._busy: dict[Stream, None] = {}
-        self._sending: dict[Stream, None] = {}  # in the order of their turns
+        self._sending: dict[Stream, None] = {}  # the streams that have output, in the order of their turns
         self._output = bytearray()
-        self._is_scheduled = False
-        self._block_start = _NO_TABLE
+        self._is_scheduled = False  # whether a call of `_run_streams` is pending
+        self._block_start = _NO_TABLE  # the prefix of the next field block, which only the first block has
         self._send_window = FIRST_WINDOW_BYTES
-        self._received_bytes = 0  # since the last WINDOW_UPDATE
+        self._received_bytes = 0  # the DATA bytes since the connection's last WINDOW_UPDATE
         self._overhead_until_s = 0.0  # when the overhead so far would have been sent at the allowed rate
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.send(SettingsFrame(0, _SETTINGS))
-        self.send(WindowUpdateFrame(0, NUMBER_MAX - FIRST_WINDOW_BYTES))  # so that a stalled upload holds up no other
+        # The connection's window is opened fully, so that a stalled upload holds up no other. Each stream's window bounds memory.
+        self.send(WindowUpdateFrame(0, NUMBER_MAX - FIRST_WINDOW_BYTES))
         super().connection_made(transport)
 
     def held_bytes(self) -> int:
@@ -165,7 +176,8 @@ class Http2Connection(ClientConnection):
             if handler := _HANDLERS.get(type(frame)):
                 handler(self, frame)
         except StreamError as error:
-            self._count_overhead()  # or a client could have the proxy reset its streams for it
+            # Errors count too. Otherwise a client could evade the limit on resets by provoking the proxy to send them.
+            self._count_overhead()
             if stream := self._streams.get(frame.stream_id):
                 stream.close(error.code)
             else:
@@ -186,11 +198,13 @@ class Http2Connection(ClientConnection):
         return self._streams.get(frame.stream_id)
 
     def _on_headers(self, frame: HeadersFrame) -> None:
-        try:  # also for a stream that is closed or refused, since the block changes the table
+        """Handle a field block, which either opens a stream or holds the trailers of a request."""
+        try:  # Even a closed or refused stream's block is decoded, since it changes the table.
             fields = decode_block(frame.data, self._table, BLOCK_BYTES_MAX)
         except HPACKError:
             raise Http2Error(f"a head is invalid, or longer than {BLOCK_BYTES_MAX} bytes", ErrorCode.COMPRESSION_ERROR) from None
-        self._heads_bytes += 2 * len(frame.data)
+        self._heads_bytes += 2 * len(frame.data)  # Huffman decoding expands a string by less than a factor of 2.
+        # The head is complete, so its timeout ends. While streams are open, only their own deadlines apply.
         if self._streams:
             self.deadline_s = inf
         is_last = "END_STREAM" in frame.flags
@@ -208,6 +222,7 @@ class Http2Connection(ClientConnection):
             raise Http2Error("a stream's id is used again")
 
     def _open(self, stream_id: int, fields: list[tuple[bytes, bytes]], *, has_body: bool) -> None:
+        """Create the stream for a request, and queue it until it may begin. Raises StreamError."""
         self._last_id = stream_id
         if len(self._streams) >= STREAMS_MAX:
             raise StreamError(f"more than {STREAMS_MAX} streams are open", ErrorCode.REFUSED_STREAM)
@@ -222,9 +237,10 @@ class Http2Connection(ClientConnection):
         self._is_waiting = False
         self.deadline_s = inf
         self.advance()
-        self.proxy.budget.spend(EXCHANGE_BYTES + len(head))  # a frame of a few bytes can stand for this much
+        self.proxy.budget.spend(EXCHANGE_BYTES + len(head))  # A frame of a few bytes can take this much memory.
 
     def _on_data(self, frame: DataFrame) -> None:
+        """Pass a part of a request's body to its stream, and refill the connection's window once half of it is used."""
         stream = self._stream_of(frame)
         self._received_bytes += frame.body_len
         if self._received_bytes > NUMBER_MAX // 2:
@@ -253,6 +269,7 @@ class Http2Connection(ClientConnection):
             raise StreamError("the stream's window is too large", ErrorCode.FLOW_CONTROL_ERROR)
 
     def _on_settings(self, frame: SettingsFrame) -> None:
+        """Check and acknowledge the client's settings. A changed initial window also applies to the open streams."""
         self._count_overhead()
         if "ACK" in frame.flags:
             return
@@ -319,7 +336,8 @@ class Http2Connection(ClientConnection):
             self.proxy.loop.call_soon(self._run_streams)
 
     def _run_streams(self) -> None:
-        self._begin_waiting()  # first, because a download blocks the connection again
+        """Begin the waiting requests for which there is space, and send the streams' output until none can send more."""
+        self._begin_waiting()  # This comes first, because sending may block the connection again, and no request begins then.
         while self._sending and self._take_turns():
             pass
         self._flush()
@@ -333,7 +351,7 @@ class Http2Connection(ClientConnection):
             window = self._send_window
             allowed_bytes = 0 if self.is_blocked or self.transport.is_closing() else window
             needs_turn = not stream.is_aborted and stream.take_turn(allowed_bytes)
-            if self._send_window < window or not needs_turn:  # otherwise it keeps its place
+            if self._send_window < window or not needs_turn:  # A stream that could send nothing keeps its position.
                 self._sending.pop(stream, None)
             if needs_turn:
                 self._sending[stream] = None
@@ -348,13 +366,14 @@ class Http2Connection(ClientConnection):
             stream.begin()
 
     def _has_space(self) -> bool:
+        """Return whether a further stream may become busy."""
         if self.is_trusted:
             return True
         is_crowded = len(self.proxy.busy_streams) >= self.proxy.busy_streams_max
         return len(self._busy | self._sending) < (CROWDED_BUSY_MAX if is_crowded else BUSY_MAX)
 
     def end_busy(self, stream: Stream) -> None:
-        """Stop counting a stream that stays open, but needs little."""
+        """Stop counting a stream as busy. It stays open, but needs little memory, as a long poll does."""
         del self._busy[stream], self.proxy.busy_streams[stream]
         self.advance()
 
@@ -374,7 +393,7 @@ class Http2Connection(ClientConnection):
         for streams in (self._waiting, self._busy, self._sending):
             streams.pop(stream, None)
             if not streams:
-                streams.clear()  # only this frees a dictionary's table
+                streams.clear()  # An empty dictionary keeps its memory until it is cleared.
         if self._waiting:
             self.advance()
         elif not self._streams:
@@ -401,7 +420,7 @@ class Http2Connection(ClientConnection):
         super().dismiss()
 
     def _go_away(self, code: ErrorCode = ErrorCode.NO_ERROR, reason: str = "") -> None:
-        """Name the last stream that may have been served, so that the client can repeat later ones."""
+        """Send GOAWAY with the last stream that may have been served, so that the client can safely repeat later requests."""
         if not self._is_closing:
             self.send(GoAwayFrame(0, self._last_id, code, reason.encode()))
             self._flush()

@@ -1,7 +1,10 @@
-"""Translates between the fields of HTTP/2 and the heads of HTTP/1.1, without I/O.
+"""Translates between HTTP/2's header fields and the heads of HTTP/1.1, which the reverse proxy uses internally.
 
-A request is checked here for whatever would change its meaning as text (RFC 9113, sections 8.2 and 8.3). It then passes through
-the parser of all requests. Responses use no dynamic table, so a connection keeps none, and no field's size depends on another.
+A *head* is the first line of an HTTP message with its header fields. A request's fields are checked here for anything that would
+change their meaning once they are written as text (RFC 9113, sections 8.2 and 8.3). The head then passes through the same parser
+as a request of HTTP/1.1.
+
+Responses do not use HPACK's dynamic table. So a connection keeps no state for them, and no field's size depends on another.
 """
 
 from __future__ import annotations
@@ -17,23 +20,28 @@ from loggos.proxy.heads import CHUNKED, SIZE_DIGITS_MAX
 from loggos.proxy.http2.frames import StreamError
 
 _PSEUDO: Final = frozenset((b":method", b":scheme", b":authority", b":path"))
+# Fields that concern one HTTP/1.1 connection. HTTP/2 forbids them.
 _FOR_CONNECTIONS: Final = frozenset((b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"))
-_COMMON: Final = frozenset(  # valid names without a rule of their own, which browsers send
+# Valid names that browsers usually send. They need no special treatment, so they skip the checks.
+_COMMON: Final = frozenset(
     b"accept accept-encoding accept-language cache-control content-type if-modified-since if-none-match origin priority referer "
     b"sec-ch-ua sec-ch-ua-mobile sec-ch-ua-platform sec-fetch-dest sec-fetch-mode sec-fetch-site user-agent".split()
 )
-_NAME: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9a-z-]+")
+_NAME: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9a-z-]+")  # a valid field name: a token in lower case
 _CACHED_LINES_MAX: Final = 1024
 _CACHED_LINE_BYTES_MAX: Final = 512
-_ENCODER: Final = Encoder()  # it indexes nothing, and so has no state
+_ENCODER: Final = Encoder()  # It is given only fields that are never indexed, so it has no state and can be shared.
 
 
 def request_head(fields: Iterable[tuple[bytes, bytes]], *, has_body: bool) -> tuple[bytes, int | None]:
-    """Return a request's head, and its Content-Length. A body without one counts as chunked. Raises StreamError."""
+    """Return a request's head, and its Content-Length or None. Raises StreamError if the fields are invalid.
+
+    A body without a Content-Length is declared as chunked. The separate cookie fields of HTTP/2 are joined into one.
+    """
     single: dict[bytes, bytes] = {}  # the fields that may occur only once
     lines = []
     cookies = []
-    is_past_pseudo = False
+    is_past_pseudo = False  # Pseudo-fields, such as ":path", must precede all other fields.
     for name, value in fields:
         if name in _COMMON:
             lines.append(b"%b: %b\r\n" % (name, value))
@@ -70,6 +78,7 @@ def request_head(fields: Iterable[tuple[bytes, bytes]], *, has_body: bool) -> tu
 
 
 def _first_lines(fields: dict[bytes, bytes]) -> tuple[bytes, bytes]:
+    """Return the request line and the Host line for a request's pseudo-fields. Raises StreamError."""
     method = fields.get(b":method")
     authority = fields.get(b":authority") or fields.get(b"host")
     path = fields.get(b":path", b"")
@@ -83,7 +92,7 @@ def _first_lines(fields: dict[bytes, bytes]) -> tuple[bytes, bytes]:
 
 
 def response_block(head: bytes) -> bytes:
-    """Return the field block for a head that the proxy has built, without its empty line."""
+    """Return the HPACK encoding of a response's head, which the proxy has built. `head` excludes the final empty line."""
     lines = head.split(b"\r\n")
     status = lines[0].split(b" ", 2)[1]  # as in "HTTP/1.1 200 OK"
     lines[0] = b":status: " + status
@@ -91,6 +100,7 @@ def response_block(head: bytes) -> bytes:
 
 
 def _field(line: bytes) -> bytes:
+    """Return the HPACK encoding of one header line, or b"" if HTTP/2 forbids the field."""
     name, _, value = line.partition(b": ")
     if name.lower() in _FOR_CONNECTIONS:
         return b""

@@ -1,4 +1,8 @@
-"""Cuts a client's input into frames, and frames output, without I/O. Each size is checked before the bytes are waited for."""
+"""Cuts an HTTP/2 client's input into frames for the reverse proxy, and builds the headers of outgoing frames, without I/O.
+
+A frame's announced size is checked before its payload is buffered, so a client cannot make the proxy hold much memory. A *field
+block* is the compressed headers of one request, in a HEADERS frame and any number of CONTINUATION frames.
+"""
 
 from __future__ import annotations
 
@@ -12,17 +16,19 @@ from hyperframe.frame import ContinuationFrame, Frame, HeadersFrame
 from loggos.proxy.settings import HEAD_BYTES_MAX
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-FRAME_BYTES_MAX: Final = 16 << 10  # of a payload in either direction: the protocol's default
-BLOCK_BYTES_MAX: Final = 2 * HEAD_BYTES_MAX  # of a field block, coded or not. Up to this size, only its own request fails.
-BLOCK_FRAMES_MAX: Final = 64  # of a field block, since a frame may be empty
-FIRST_WINDOW_BYTES: Final = 65_535
-NUMBER_MAX: Final = 2**31 - 1  # of a window, and of a stream's id
+FRAME_BYTES_MAX: Final = 16 << 10  # the largest payload in either direction, which is the protocol's default
+# The limit on a field block, both before and after decoding. Exceeding it ends the connection. It is above the limit on a
+# request's headers, so that moderately oversized headers fail only their own request.
+BLOCK_BYTES_MAX: Final = 2 * HEAD_BYTES_MAX
+BLOCK_FRAMES_MAX: Final = 64  # The frames of a field block are limited too, since empty frames add no bytes.
+FIRST_WINDOW_BYTES: Final = 65_535  # the protocol's initial flow-control window
+NUMBER_MAX: Final = 2**31 - 1  # the largest flow-control window, and the largest stream id
 END_STREAM: Final = 0x1
 END_HEADERS: Final = 0x4
-_HEADER: Final = struct.Struct("!IBI")  # the size and the type, the flags, and the stream
+_HEADER: Final = struct.Struct("!IBI")  # a 24-bit size and an 8-bit type in one number, the flags, and the stream's id
 _HEADER_BYTES: Final = _HEADER.size
-_TYPE_AT: Final = 3  # in a frame's header
-_LAST_TYPE: Final = 9  # later ones belong to extensions, and are ignored (RFC 9113, section 5.5)
+_TYPE_AT: Final = 3  # the offset of the type in a frame's header
+_LAST_TYPE: Final = 9  # Higher frame types belong to extensions, and are ignored (RFC 9113, section 5.5).
 
 
 class ErrorCode(IntEnum):
@@ -57,7 +63,10 @@ def frame_header(size_bytes: int, kind: int | None, flags: int, stream_id: int) 
 
 
 class FrameReader:
-    """Reads from `input`. It joins a HEADERS frame and its CONTINUATION frames, and has it as `unfinished` meanwhile."""
+    """Parses frames from `input`, to which the caller appends the received bytes.
+
+    A field block is returned as a single HEADERS frame. Until its last CONTINUATION frame arrives, it is kept in `unfinished`.
+    """
 
     __slots__ = ("_block_frames", "_has_preface", "input", "unfinished")
 
@@ -93,6 +102,7 @@ class FrameReader:
         return None
 
     def _take_preface(self) -> bool:
+        """Consume the client's preface, and return whether it has arrived completely. Raises Http2Error."""
         if not PREFACE.startswith(self.input[: len(PREFACE)]):
             raise Http2Error("the connection does not begin with the preface of HTTP/2")
         if len(self.input) >= len(PREFACE):
@@ -101,6 +111,7 @@ class FrameReader:
         return self._has_preface
 
     def _take_frame(self) -> Frame | None:
+        """Remove and return one frame of any type, or return None if it is incomplete. Raises Http2Error."""
         if len(self.input) < _HEADER_BYTES:
             return None
         try:
@@ -119,6 +130,7 @@ class FrameReader:
         return frame
 
     def _continue_block(self, frame: Frame) -> HeadersFrame:
+        """Append a CONTINUATION frame to the unfinished field block, and return the block. Raises Http2Error."""
         block = self.unfinished
         if block is None or not isinstance(frame, ContinuationFrame) or frame.stream_id != block.stream_id:
             raise Http2Error("the frames of a field block are not contiguous")

@@ -1,6 +1,11 @@
-"""One request of an HTTP/2 connection. Its two flow-control windows give it the backpressure that TCP gives to HTTP/1.1.
+"""One stream of a client's HTTP/2 connection, which the rest of the reverse proxy treats like a connection with one request.
 
-Output is only queued here. The connection takes it in a later callback, so a stream never closes under its exchange.
+An *exchange* forwards the request to a backend and writes the response to the stream. A *head* is the first line of an HTTP
+message with its header fields. Heads are kept in the syntax of HTTP/1.1. The stream's two flow-control windows give it the
+backpressure that TCP gives to HTTP/1.1.
+
+Output is only queued here. The connection sends it in a later callback, in which each stream gets a *turn*. So a write never
+closes the stream while the exchange is still using it.
 """
 
 from __future__ import annotations
@@ -25,7 +30,8 @@ if TYPE_CHECKING:
     from loggos.proxy.exchange import Exchange
     from loggos.proxy.http2.connection import Http2Connection
 
-UPLOAD_WINDOW_BYTES: Final = 1 << 20  # once a body is being taken. It allows 20 MB/s at a round trip of 50 ms.
+# The receive window once the exchange accepts the request's body. It allows 20 MB/s at a round trip of 50 ms.
+UPLOAD_WINDOW_BYTES: Final = 1 << 20
 
 
 class Stream(Client):
@@ -45,13 +51,13 @@ class Stream(Client):
         self.peer = self.origin = connection.peer
         self.is_trusted = connection.is_trusted
         self._connection = connection
-        self._head = head  # of the request, until it begins
-        self._left_bytes = size_bytes  # of the request's body, or None if that has no length
+        self._head = head  # the request's head while the stream waits to begin, and b"" afterwards
+        self._left_bytes = size_bytes  # how much of the request's body is still to come, or None without a Content-Length
         self._has_input_ended = False
         self._receive_window = FIRST_WINDOW_BYTES
         self._send_window = connection.stream_window
-        self._heads = b""
-        self._output = bytearray()
+        self._heads = b""  # the response's unsent heads, including interim responses
+        self._output = bytearray()  # the unsent part of the response's body
         self._is_complete = False  # all of the response is queued
 
     def held_bytes(self) -> int:
@@ -61,7 +67,7 @@ class Stream(Client):
     # --- the request ------------------------------------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Route the request."""
+        """Parse and route the request. The connection calls this once its limit on concurrent requests allows it."""
         now_s = monotonic()
         try:
             serve(self, self._take_request(now_s), now_s)
@@ -80,7 +86,7 @@ class Stream(Client):
         return request
 
     def content_received(self, content: bytes, window_bytes: int, *, is_last: bool) -> None:
-        """Take a part of the body, which has used `window_bytes` with its padding. Raises StreamError."""
+        """Take a part of the request's body. `window_bytes` is its size including padding. Raises StreamError."""
         if self._has_input_ended:
             raise StreamError("the request has already ended", ErrorCode.STREAM_CLOSED)
         self._has_input_ended = is_last
@@ -98,7 +104,8 @@ class Stream(Client):
             self.advance()
 
     def trailers_received(self, *, are_valid: bool) -> None:
-        """End the body at a second field block, which is dropped. Raises StreamError."""
+        """End the request's body because a second block of headers has arrived. Trailers are not forwarded. Raises StreamError.
+        """
         if not (are_valid or self._has_input_ended):
             raise StreamError("the request has a second head")
         self.content_received(b"", 0, is_last=True)
@@ -140,16 +147,20 @@ class Stream(Client):
         self._connection.enqueue(self)
 
     def check_busy(self) -> None:
-        """Let a further request begin, unless this one's response waits for the connection or for its compression."""
+        """Stop counting this stream towards the connection's limit on concurrent requests, unless it still holds output.
+
+        The proxy's timer calls this for streams that have run for a while, so that long polls do not block other requests.
+        """
         if not (self._awaits_connection or (self.exchange is not None and self.exchange.responder.is_encoding)):
             self._connection.end_busy(self)
 
     @property
     def _awaits_connection(self) -> bool:
+        """Whether output waits only for the shared connection, and not for this stream's own window."""
         return bool(self._output) and self._send_window > 0
 
     def change_window(self, by_bytes: int) -> bool:
-        """Change how much the client accepts, and return whether the protocol allows the result."""
+        """Change the send window, and return whether it is still within the protocol's maximum."""
         self._send_window += by_bytes
         if self._output:
             self._connection.enqueue(self)
@@ -179,6 +190,7 @@ class Stream(Client):
             self.resume_writing()
         if self.is_aborted:
             return False
+        # Output without a window needs no turn until `change_window` enqueues the stream again.
         return self._send_window > 0 if output else self._is_complete
 
     # --- the end ----------------------------------------------------------------------------------------------------------------
@@ -187,6 +199,7 @@ class Stream(Client):
         self.deadline_s = monotonic() + (self.exchange or self.settings).silence_s
 
     def expire(self) -> None:
+        """Handle the deadline: extend it if the stream only waits behind other streams that make progress, and otherwise fail."""
         is_queued = self._head or self._awaits_connection
         if is_queued and monotonic() < self._connection.sent_s + self.settings.silence_s:
             self.extend_deadline()  # the client is reading other streams
@@ -196,6 +209,7 @@ class Stream(Client):
             self._time_out(self.exchange)
 
     def reset(self) -> None:
+        """Reset the stream. A request that has not begun gets REFUSED_STREAM, which lets the client retry it safely."""
         self.close(ErrorCode.REFUSED_STREAM if self._head else ErrorCode.INTERNAL_ERROR)
 
     def close(self, code: ErrorCode | None = None) -> None:
@@ -207,7 +221,7 @@ class Stream(Client):
             self._connection.send(RstStreamFrame(self.id, code))
         if self.exchange is not None:
             self.exchange.abandon()
-        elif self._head:  # it has waited for its turn in vain
+        elif self._head:  # The request never began, so no exchange has logged it.
             with suppress(BadMessageError):
                 self.log(CLIENT_LEFT, self._take_request(monotonic()))
         self._connection.remove(self)

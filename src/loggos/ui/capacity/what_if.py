@@ -1,7 +1,11 @@
-"""Connects the capacity page to the what-if engine, which predicts what a lost node, added nodes or more load would do.
+"""Connects the web console's capacity page to the what-if engine, which predicts the effect of lost or added nodes, or more load.
 
 This module reads the engine's two inputs: the cluster's state, and the scenario in the page's form. It also gives the overview
-page its hint if the cluster would not survive the loss of a node. Unlike the forecast, it needs no optional package.
+page a hint (a warning) if the cluster would not survive the loss of a node. It needs no optional package.
+
+The state has three parts. The *tables* list the nodes and their tasks, the *holdings* say which nodes store which partitions and
+files, and the *measured use* comes from the history of metrics. The *entrances* are the addresses to which the services' host
+names resolve. `request.read` caches a result for `age_s`, and notes stale or missing results in `request.gaps`.
 """
 
 from __future__ import annotations
@@ -28,14 +32,14 @@ from loggos.ui.clients import Clients
 from loggos.ui.fleet.reads import apart
 from loggos.ui.request import Request
 
-# For how long the result of each read is used again, because of what it costs.
-TABLES_AGE_S: Final = 14.0  # an agent sends all tasks
-HISTORY_AGE_S: Final = 60.0  # each service takes a query
-LOSSES_AGE_S: Final = 60.0  # the console runs the scheduler once for each node
+# For how long the result of each read is cached. All three reads are expensive.
+TABLES_AGE_S: Final = 14.0  # The read transfers all tasks of the cluster.
+HISTORY_AGE_S: Final = 60.0  # The read makes one query for each service.
+LOSSES_AGE_S: Final = 60.0  # The read runs the scheduler once for each node.
 # The checkbox of each node is the parameter WITHOUT followed by its id, because a page gets only one value of each parameter.
 WITHOUT: Final = "without-"
-NODE_DIGITS_MAX: Final = 9  # of a node's id
-INPUT_CHARACTERS_MAX: Final = 60  # of a field of the form, since an error repeats its text
+NODE_DIGITS_MAX: Final = 9  # the longest node id that is accepted
+INPUT_CHARACTERS_MAX: Final = 60  # A field of the form is limited, because an error message repeats its text.
 T = TypeVar("T")
 
 
@@ -71,11 +75,14 @@ def _may_locate(request: Request) -> bool:
 
 
 def read_known(request: Request) -> Known:
-    """Return the present nodes and tasks, with the measured use if that arrives in time: it is slow while nodes are down."""
+    """Return the cluster's present state. The measured use is included only if it arrives in time, as it may not with nodes down.
+    """
     may_locate = _may_locate(request)
     now = request.read("Capacity", _read_tables, may_locate, age_s=TABLES_AGE_S)
     is_from_earlier_read = "Capacity" in request.gaps and request.gaps["Capacity"].read_at_s
-    if is_from_earlier_read:  # nodes may have failed since
+    # The read has failed, and the cache has supplied an older result. Nodes may have failed since, so their health and holdings
+    # are treated as unknown.
+    if is_from_earlier_read:
         now = replace(now, members=(), holdings=None, is_current=False)
     past = request.read_optional("Measured use", _read_history, may_locate, age_s=HISTORY_AGE_S)
     if past is None:
@@ -115,16 +122,17 @@ def _field(request: Request, name: str, parse: Callable[[str], T], *, flag: str,
 
 
 def _read_losses(clients: Clients, may_locate: bool) -> list[Impact]:
-    """Return the impact of losing each node. Return nothing if something has failed already, which is listed as a problem."""
+    """Return the impact of losing each node. Return [] if the cluster is unhealthy already, which is reported elsewhere."""
     state = _read_tables(clients, may_locate)
     is_healthy = all(member.is_up for member in state.members) and what_if(state, Scenario()).fits
     return each_loss(state, Scenario()) if is_healthy else []
 
 
 def hints(request: Request) -> list[Hint]:
-    """Warn if the cluster would not survive the loss of a node. A single node is not meant to."""
+    """Return a warning if the cluster would not survive the loss of some node. A cluster of one node is not expected to."""
     if not may_view(request, "Capacity", ResourceType.FLEET, "fleet '*' --op view", ""):
         return []
+    # `apart` keeps a missing permission to see the holdings out of the overview page's notices.
     losses = request.read("Capacity", _read_losses, _may_locate(apart(request)), age_s=LOSSES_AGE_S)
     failed = next((loss for loss in losses if loss.verdict == "fails"), None)
     if failed is None or len(losses) == 1:
@@ -135,12 +143,14 @@ def hints(request: Request) -> list[Hint]:
 
 def _remedy(loss: Impact) -> str:
     """Return what would let the cluster survive the loss of a node."""
+    # A failure of the kind "visitors" means that a service would still run, but its visitors could not reach it.
     is_only_unreachable = loss.failures and all(failure.kind == "visitors" for failure in loss.failures)
     if is_only_unreachable:
         return "Let the cluster keep its DNS records with [proxy.dns], or use a floating address or a load balancer"
-    if loss.obstacles:
+    if loss.obstacles:  # Each obstacle says why a service's replicas fit on no other node, and has its own remedy.
         return " ".join(dict.fromkeys(obstacle.remedy for obstacle in loss.obstacles.values()))
     causes = [failure for failure in loss.failures if not failure.cause]  # the other failures follow from these
+    # `unplaced` replicas fit on no other node.
     if loss.unplaced or not causes or any(cause.kind == "quorum" for cause in causes):
         return "Add a node"
     return f"Keep more replicas of {causes[0].name}: more nodes alone do not help"

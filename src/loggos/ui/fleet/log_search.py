@@ -1,4 +1,7 @@
-"""The web console's search of an application's or a workload's logs. It shows what `loggos fleet logs` prints.
+"""The web console's search of logs. It shows what `loggos fleet logs` prints.
+
+A *workload* is a service or job that Loggos runs, a *task* is one of its processes, and an *application* is a group of workloads.
+An *entry* is one log line, and a *note* is a remark to the user about the search. Times are microseconds since 1970.
 
 A request gets one of three results: the last lines, a page from a start time on, or with a cursor the lines written since. The
 last is the *feed*, which the browser polls in order to follow the logs as `-f` does.
@@ -22,21 +25,26 @@ from loggos.fleet.logs.entries import NEVER_US, NOTICES, TEXT_CHARS_MAX, Entry, 
 from loggos.fleet.logs.messages import Cursor
 from loggos.ui.request import DEADLINE_S, NO_QUORUM, Request
 
-LAST_LINES: Final = 500  # without a start time: a few screens
-ENTRIES_MAX: Final = 1_500  # of one response; the browser keeps only a few more
-SKIP_MAX: Final = 1 << 30
+LAST_LINES: Final = 500  # A search without a start time shows this many lines, which fill a few screens.
+ENTRIES_MAX: Final = 1_500  # the most entries in one response. The browser keeps only a few more.
+SKIP_MAX: Final = 1 << 30  # This caps the URL's parameter `skip`, which a user can set to anything.
 BAD_CURSOR: Final = "this is not a position in a log: open the logs from the page of the application, service or task"
 
 
 class Feed(msgspec.Struct, frozen=True, array_like=True):
-    """Where following continues. It is in the feed's URL, so the page outlasts any restart."""
+    """The position from which the next poll continues. It is encoded in the feed's URL, so following survives a server restart.
+    """
 
     cursor: Cursor
-    notes: list[str]  # of the last response, which are not shown again
+    notes: list[str]  # the previous poll's notes, which are not shown again
 
 
 class Found(NamedTuple):
-    """What a page or a poll shows. `feed` is the URL of the next poll, and `later` that of the next page, if there is one."""
+    """What a page or a poll shows.
+
+    `feed` is the URL of the next poll, and `later` the URL of the next page. Either is "" if there is none. `command` makes the
+    same search in a terminal.
+    """
 
     entries: list[Entry]
     notes: list[str]
@@ -46,20 +54,23 @@ class Found(NamedTuple):
 
 
 def search_logs(request: Request, name: str) -> Found:
-    """Search the logs of "APP." or of a workload, or with the parameter `cursor` read what has been written since."""
+    """Return the result for a request's parameters. `name` is a workload's name, or an application's name followed by a dot."""
     wanted = _filter(request)
     before = _decode(request.text("cursor", ""))  # where the previous poll has ended, or None if this is no poll
     stream = request.text("stream", "both")
     deadline_s = time.monotonic() + DEADLINE_S
 
     def select(entries: list[Entry]) -> list[Entry]:
+        """Keep the entries of the chosen output stream, and Loggos's own notices. Raises InputError once the deadline has passed.
+        """
         if time.monotonic() > deadline_s:
             raise InputError("the search takes too long for a page: give a shorter range of time, or use `loggos fleet logs`")
         return [each for each in entries if stream in ("both", each.stream) or each.stream == NOTICES]
 
-    follows = wanted.until_us == NEVER_US
+    follows = wanted.until_us == NEVER_US  # Without an end time, further lines may appear.
     later = ""
-    with request.clients.fleet() as fleet:  # No two searches are alike, so they would only crowd other reads out of the cache.
+    # The search bypasses the console's cache. No two searches are alike, so they would only crowd other results out.
+    with request.clients.fleet() as fleet:
         search = LogSearch(fleet, name, wanted, select=select, will_follow=follows)
         if before is not None:
             entries = search.poll(before.cursor)
@@ -72,17 +83,21 @@ def search_logs(request: Request, name: str) -> Found:
             entries = search.last(LAST_LINES)
             if search.is_cut:
                 search.notes.append("earlier lines are not shown: give a start time to see them")
-    if not search.facts.is_current:
+    if not search.facts.is_current:  # The node that answered has no quorum, so its list of tasks may be outdated.
         request.mark_stale("State", NO_QUORUM)
     following = msgspec.msgpack.encode(Feed(search.cursor, search.notes if before else []))
     feed = request.link(cursor=base64.urlsafe_b64encode(following).decode())
+    # A poll always leads to another. A page starts polling only if it is the last page, and the tasks can still write lines.
     is_followed = before is not None or (follows and not later and not search.facts.is_finished)
     notes = [note for note in search.notes if before is None or note not in before.notes]
     return Found(entries, notes, feed if is_followed else "", later, _command(request, name, wanted))
 
 
 def _page(request: Request, search: LogSearch) -> tuple[list[Entry], str]:
-    """Return a page, and the URL of the next. That begins at `from_us`, after the `skip` entries of that very time."""
+    """Return a page's entries, and the URL of the next page or "".
+
+    A page begins at the time `from_us`. Several entries can have that time, so `skip` says how many of them were already shown.
+    """
     from_us = request.number("from_us", 0)
     skip = min(request.number("skip", 0), SKIP_MAX)
     remaining = (entry for entry in search.entries() if entry.time_us >= from_us)
@@ -97,6 +112,7 @@ def _page(request: Request, search: LogSearch) -> tuple[list[Entry], str]:
 
 
 def _filter(request: Request) -> Filter:
+    """Return the filter that the request's parameters describe. Raises InputError."""
     text = request.text("search", "")
     if len(text) > TEXT_CHARS_MAX:
         raise InputError(f"the text to search for has more than {TEXT_CHARS_MAX:,} characters: shorten it")
@@ -133,6 +149,7 @@ def _microseconds(moment: datetime) -> int:
 
 
 def _decode(cursor: str) -> Feed | None:
+    """Return the feed that the parameter `cursor` encodes, or None if the parameter is empty. Raises InputError."""
     try:
         return msgspec.msgpack.decode(base64.urlsafe_b64decode(cursor), type=Feed) if cursor else None
     except (ValueError, msgspec.DecodeError):

@@ -1,7 +1,12 @@
-"""Reads what the pages of services and applications show about their load: standings, headroom and charts.
+"""Reads what the web console's pages of services and applications show about their load: standings, headroom and charts.
 
-A routed service's *standing* says whether it meets its objective, and its *headroom* how much more load it can take. The agents
-compute both.
+A *workload* is a service or job that Loggos runs. A service is *routed* if it gets requests through the reverse proxy. Its
+*objective* (`Goal`) is its SLO for availability and latency, and a *miss* is a request that violates the objective. Its
+*standing* says whether it meets the objective, and its *headroom* how much more load it can take. The *agents*, the nodes'
+processes that manage workloads, compute both.
+
+A *release* is a deployment of an application, and a *revision* is a version of one workload. Charts show both as *marks* on the
+time axis. The read methods of a `Request` cache each result for `age_s`, and note stale results in `gaps`.
 """
 
 from __future__ import annotations
@@ -24,11 +29,15 @@ from loggos.ui.history import CURRENT_USE, USE_AGE_S, Chart, Charts, Limit, Mark
 from loggos.ui.request import Request
 
 STANDINGS: Final = from_fleet(OBJECTIVES_STANDING())
-HEADROOM_AGE_S: Final = 29.0  # an estimate reads a week of history
+HEADROOM_AGE_S: Final = 29.0  # The headroom is cached for this long, because an estimate reads a week of history.
 
 
 class Load(NamedTuple):
-    """The `charts` of a workload's use. A routed service also has the other fields: `leading` are the charts of its requests."""
+    """What a workload's page shows about its load.
+
+    `charts` show its use of resources. Only a routed service has the other fields. `leading` are the charts of its requests,
+    which the page shows first.
+    """
 
     charts: Charts
     leading: Charts | None = None
@@ -51,7 +60,7 @@ def standings_of(request: Request) -> dict[str, Standing] | None:
 
 
 def prefetch_use(request: Request) -> None:
-    """Begin the reads of `standings_of` and `use_of`, each of which waits for the nodes that are down."""
+    """Start reading the standings and the current use of resources in parallel, since each read waits for nodes that are down."""
     request.prefetch(STANDINGS, age_s=USE_AGE_S)
     request.prefetch(CURRENT_USE, age_s=USE_AGE_S)
 
@@ -94,7 +103,8 @@ def read_load(request: Request, details: Details, marks: Sequence[Mark]) -> Load
     if traffic_charts and headroom is not None:
         traffic_charts[0] = _with_capacity(traffic_charts[0], headroom)
     return Load(
-        charts=all_charts._replace(charts=use_charts, ranges=[], notes=[]),  # the page shows those once, with `leading`
+        # The choice of time ranges and the notes appear only once, with `leading`.
+        charts=all_charts._replace(charts=use_charts, ranges=[], notes=[]),
         leading=all_charts._replace(charts=traffic_charts),
         goal=goal,
         headroom=headroom,
@@ -120,7 +130,8 @@ def _limits(*limits: tuple[str, float | None]) -> tuple[Limit, ...]:
 def _traffic_plots(goal: Goal, *, counts_misses: bool, has_queue: bool) -> list[Plot]:
     """Return the plots of a service's requests, errors and latency.
 
-    An agent of an earlier release rejects the metrics of misses and of queues. The two flags say whether this one knows them.
+    An agent of an earlier release rejects the metrics of misses and of queues. `counts_misses` and `has_queue` say whether
+    these metrics are available.
     """
     queue = {"delayed": "waited", "refused": "refused"} if has_queue else {}
     objective_ms = 1000 * goal.latency_s if goal.latency_s else None
@@ -132,7 +143,10 @@ def _traffic_plots(goal: Goal, *, counts_misses: bool, has_queue: bool) -> list[
 
 
 def _errors_plot(goal: Goal, *, counts_misses: bool) -> Plot:
-    """Return the plot of the share of requests that miss the objective, with a line at the error budget."""
+    """Return the plot of the share of requests that miss the objective, with a line at the error budget.
+
+    Metrics with the same label are drawn as one line. The error budget is the share of requests that may miss the objective.
+    """
     if goal.latency_s:
         labels = dict.fromkeys(("errors", "slow", "abandoned", "hanging"), "failed or too slow")
     else:
@@ -142,11 +156,13 @@ def _errors_plot(goal: Goal, *, counts_misses: bool) -> Plot:
         for metric in ("left", "abandoned", "hanging"):  # Such a request may be a long poll, so it need not be a miss.
             labels.setdefault(metric, "no response")
     budget_percent = 100 * (1 - goal.availability)
+    # The metric "requests" counts only finished requests, so those that still hang are added to the denominator.
     all_requests = ("requests", "hanging") if counts_misses else ("requests",)
     return Plot("Errors", labels, failures=misses, limits=_limits(("error budget", budget_percent)), share_of=all_requests)
 
 
 def _use_plots(spec: WorkloadSpec, *, has_queue: bool = False) -> list[Plot]:
+    """Return the plots of a workload's CPU, memory, tasks and requests in flight, with its configured limits as lines."""
     in_flight = {"in_flight": "all", "waiting": "waiting in the proxy"} if has_queue else {"in_flight": "mean"}
     resources = spec.resources
     cpu_limits = _limits(("limit", resources.cpu_limit_milli / 1000), ("reserved", resources.cpu_milli / 1000))

@@ -1,6 +1,7 @@
-"""Finds what the web console's overview shows in its tiles and table of nodes that contradicts "All is well".
+"""Finds the figures on the web console's overview page that would contradict its headline "All is well".
 
-Each such *doubt* is a clause, which the overview adds to its verdict when no check has reported a problem.
+Each such *doubt* is a clause, which the page adds to its headline when no health check has reported a problem. A *meter* is the
+bar that shows a node's use of CPU, memory or disk.
 """
 
 from __future__ import annotations
@@ -10,8 +11,8 @@ from typing import Final
 
 from loggos.ui.fleet.node_health import Node
 
-FULL_SHARE: Final = 0.85  # above this, the meters of memory and disks are amber
-_METERS: Final = {"cpu": "CPU", "memory": "memory", "disk": "disk"}
+FULL_SHARE: Final = 0.85  # Above this share, the page colours the meters of memory and disk amber.
+_METERS: Final = {"cpu": "CPU", "memory": "memory", "disk": "disk"}  # the label of each metric
 
 
 def node_doubts(nodes: Iterable[Node]) -> Iterator[str]:
@@ -27,7 +28,10 @@ def node_doubts(nodes: Iterable[Node]) -> Iterator[str]:
 
 
 def traffic_doubts(use: Mapping[str, Mapping[str, float]]) -> Iterator[str]:
-    """Yield a clause for each service with failed requests in its latest sample. They may be within its error budget."""
+    """Yield a clause for each service with failed requests, even if its SLO tolerates that many.
+
+    `use` has the latest sample of each service's metrics, by the service's name.
+    """
     for name, sample in use.items():
         if sample.get("errors"):
             yield f"some requests to {name} fail"
