@@ -39,7 +39,7 @@ NOT_RUN = {
 @cache
 def commands_in_tests():
     files = [*HERE.glob("test_procedures_*.py"), HERE / "procedures/deployment.py", HERE / "procedures/tutorial.py"]
-    files += HERE.parent.glob("guest/test_ssh_*.py")
+    files += HERE.parent.glob("guest/test_*.py")
     calls = [node for file in files for node in ast.walk(ast.parse(file.read_bytes())) if isinstance(node, ast.Call)]
     in_guest = {line for line in GUEST_LIST.read_text("utf-8").splitlines() if line and not line.startswith("#")}
     return in_guest | {call.args[0].value for call in calls if getattr(call.func, "id", "") == "printed"}

@@ -69,7 +69,7 @@ def cut_the_power(guest):
 
 def add_backups(guest):
     assert guest.json(f"{AS_ADMIN} loggos backup /srv/backups")["warnings"] == []
-    guest.run(printed("sudo loggos backup schedule /mnt/backups/notes --passphrase-file passphrase.txt"))
+    guest.run("sudo " + printed("loggos backup schedule /mnt/backups/orders --passphrase-file passphrase.txt", orders="notes"))
     assert "notes.db: passed" in run(guest, "loggos backup drill")
     assert "passed at" in run(guest, "loggos backup")
 
@@ -113,7 +113,8 @@ def lose_the_machine(guest, install_another):
     for name in ("store.tar", "jar"):
         shutil.copy(guest.shared / name, fresh.shared)
     fresh.run("tar xf /srv/shared/store.tar -C / --no-same-owner")
-    fresh.run(printed("sudo loggos init --restore /mnt/backups/notes --passphrase-file passphrase.txt --install"))
+    restore = printed("loggos init --restore /mnt/backups/orders --install", orders="notes")
+    fresh.run(f"sudo {restore} --passphrase-file passphrase.txt")
     page(fresh, expected="after the last backup")
     submit(fresh, "/", "text=five+words+on+another+machine")
     page(fresh, expected="words: 5")

@@ -21,7 +21,7 @@ def test_the_example_is_released_and_drilled_without_running_out_of_memory(boot,
     guest.run("sed -i 's/<h1>/<h1>Second release /' examples/notes/notes/templates/base.html")
     guest.run(f"{AS_ADMIN} loggos fleet apply {FILE}")
     page(guest, expected="Second release")
-    guest.run(printed("sudo loggos backup schedule /mnt/backups/notes --passphrase-file passphrase.txt"))
+    guest.run("sudo " + printed("loggos backup schedule /mnt/backups/orders --passphrase-file passphrase.txt", orders="notes"))
     assert "notes.db: passed" in run(guest, "loggos backup drill")
     page(guest, expected="three short words")
     guest.run("free -m; ps -eo pss,rss,comm --sort=-pss | head -30")  # for the log
