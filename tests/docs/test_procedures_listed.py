@@ -39,10 +39,11 @@ NOT_RUN = {
 @cache
 def commands_in_tests():
     files = [*HERE.glob("test_procedures_*.py"), HERE / "procedures/deployment.py", HERE / "procedures/tutorial.py"]
-    files += HERE.parent.glob("guest/test_*.py")
+    files += [file for file in HERE.parent.glob("guest/test_*.py") if "procedures.pages import" in file.read_text("utf-8")]
     calls = [node for file in files for node in ast.walk(ast.parse(file.read_bytes())) if isinstance(node, ast.Call)]
     in_guest = {line for line in GUEST_LIST.read_text("utf-8").splitlines() if line and not line.startswith("#")}
-    return in_guest | {call.args[0].value for call in calls if getattr(call.func, "id", "") == "printed"}
+    arguments = [call.args[0] for call in calls if getattr(call.func, "id", "") == "printed"]
+    return in_guest | {argument.value for argument in arguments if isinstance(argument, ast.Constant)}
 
 
 def is_run(command):

@@ -133,9 +133,9 @@ class SessionClient:
 
     def _copy_output(self, news: SessionNews, offsets: tuple[int, int]) -> tuple[int, int]:
         """Write the standard output and error of a reply, and return the offsets at which the two continue."""
-        if not news.get("output"):
-            return offsets
-        stdout, stderr = map(b64decode, news["output"])
+        streams = [b64decode(text) for text in news.get("output", ())]
+        stdout = streams[0] if streams else b""
+        stderr = streams[1] if len(streams) > 1 else b""  # A terminal has only one stream.
         _write_all(self._output, stdout)
         _write_all(_STDERR, stderr)
         stdout_offset, stderr_offset = offsets

@@ -81,7 +81,7 @@ class WriteSession(OfSession, frozen=True):
 class SessionNews(TypedDict, total=False):
     """What a read of a session returns: either `output`, or what the fleet's tables say about its task."""
 
-    output: list[str]  # standard output and error from the acknowledged offsets on, in Base64
+    output: list[str]  # standard output and, without a terminal, standard error, from the acknowledged offsets on, in Base64
     exit_code: int | None  # None until the task's run has ended
     note: str  # explains a delay or a failure
     is_running: bool
