@@ -1,6 +1,6 @@
 """Applies the units that the user has stated to the time series that the capacity planner has read.
 
-The user writes `--csv unit=NAME:UNIT` for one series, or `--csv unit=UNIT` for all that it fits. Despite its name, the option
+The value of `--csv` is `unit=NAME:UNIT` for one series, or `unit=UNIT` for all that it fits. Despite its name, the option
 works for every input format. An `Observation` holds the series of one input, and warnings about them (*findings*). A *share* is a
 percentage or a ratio, as of a CPU.
 """
