@@ -26,7 +26,7 @@ logger = logging.getLogger("loggos.postgres")
 
 
 def end_leases(server: Server) -> None:
-    """Schedule the mock restart on a primary, and block until the last lease has expired. A failure is only logged."""
+    """Announce a primary's stop to the relays, and block until the last lease has expired. A failure is only logged."""
     try:
         status = server.api("/patroni")
         # A standby has no leases. Patroni is paused during a major upgrade, which has already ended the leases.
