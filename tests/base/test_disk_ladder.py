@@ -20,7 +20,7 @@ def test_the_thresholds_that_the_manual_names():
     assert (ladder.margin >> 20, ladder.ballast >> 20) == (128, 128)
 
 
-@pytest.mark.parametrize("volume_mib", [1_000, 1_500, 20_000])
+@pytest.mark.parametrize("volume_mib", [16, 200, 512, 768, 1_000, 1_500, 20_000])
 def test_the_ballast_gives_the_archive_and_the_log_space(volume_mib):
     ladder = DiskLadder.of(volume_mib << 20)
     assert ladder.freeing < ladder.ballast < ladder.databases

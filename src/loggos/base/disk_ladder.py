@@ -64,6 +64,8 @@ class DiskLadder(NamedTuple):
     def ballast(self) -> int:
         """The size of the ballast, a file that a node keeps so that it can delete it when another program has filled the disk.
 
-        The freed space is meant to let the log take writes again. It is at most half the reserve, so bulk data stays stopped.
+        The freed space lets the log take writes again, and WAL be archived. Bulk data and databases' writes stay stopped.
         """
-        return min(2 * self.log, self.reserve // 2)
+        # On a volume of less than about 900 MiB, half the reserve would not reach the thresholds of those two.
+        affordable = max(self.reserve // 2, self.transactions)
+        return min(2 * self.log, affordable)
