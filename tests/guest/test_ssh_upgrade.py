@@ -1,4 +1,4 @@
-"""`loggos upgrade` on machines that were installed by hand with 0.23.0, while visitors use their site."""
+"""Upgrades of machines that were installed by hand with 0.23.0, while visitors use their site."""
 
 import json
 import re
@@ -106,6 +106,27 @@ def test_visitors_notice_neither_a_broken_version_nor_the_upgrade(containers):
     first.run("/opt/loggos/bin/python -c 'import s3fs, sqlparse'")
     assert len(first.run("ls -d /opt/loggos-versions/*/").split()) == 2
     assert json.loads(laptop.run(f"{upgrade} --json"))["upgraded"] == []
+
+
+def test_an_upgrade_by_hand_hands_the_database_over_although_pip_has_replaced_the_nodes_files(containers):
+    machines = install_by_hand(containers, 1, 2, 3)
+    first = machines[0]
+    counter.deploy(first)
+    timeline = counter.timeline(first)
+    shutil.rmtree(containers.mnt / "dist")
+    build_wheel(containers.mnt / "dist")
+    visitors = counter.Visitors(machines)
+    with visitors.visiting(containers.laptop):
+        for machine in machines:
+            machine.run("rm -r dist; cp -r /mnt/dist .")
+            for command in steps.printed("docs/upgrades.md", "Upgrade by hand"):
+                machine.run(f"{command} >log")
+        first.until("loggos db show counter.db | grep 'counter.db: ready'")
+    assert versions(machines) == [__version__] * 3
+    assert set(visitors.outcomes["/"]) == {200}
+    assert set(visitors.outcomes["/database"]) <= {200, 500}
+    assert visitors.interruptions() <= counter.timeline(first) - timeline
+    visitors.check_nothing_is_lost(first)
 
 
 def test_a_single_machine_is_not_restarted_for_a_version_that_cannot_serve(containers):

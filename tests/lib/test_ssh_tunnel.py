@@ -17,7 +17,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from loggos.base.errors import SshError
+from loggos.lib.ssh_error import SshError
 from loggos.lib.ssh_process import SshProcess
 from loggos.lib.ssh_tunnel import PAUSE_S, REJECTED_PAUSE_S, Tunnel
 from tests.reserved_ports import free_ports
@@ -30,11 +30,12 @@ HOST = "127.0.0.1"
 COMMAND = """
 import fcntl, signal, sys, termios
 from loggos.security.profile import Profile
+from loggos.security.profile_sockets import open_socket
 if sys.stdin.isatty():
     fcntl.ioctl(0, termios.TIOCSCTTY, 0)
 profile = Profile((), (), "", "", "", ("a",))
 signal.signal(signal.SIGINT, lambda *_: print("interrupted", flush=True))
-connection = profile.connect(("127.0.0.1", int(sys.argv[1])), 60)
+connection = open_socket(profile, ("127.0.0.1", int(sys.argv[1])), 60)
 print(profile.tunnel().open(), flush=True)
 for line in sys.stdin:
     connection.sendall(line.encode())

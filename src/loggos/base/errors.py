@@ -71,10 +71,6 @@ class NotReadyError(LoggosError):
     """No leader is known, or this node has not caught up. Retry later or on another node."""
 
 
-class SshError(ConnectionError, LoggosError):
-    """The SSH connection through which a profile reaches its cluster has failed. The cluster itself may be healthy."""
-
-
 class ExitCode(IntEnum):
     """The exit status of a command."""
 

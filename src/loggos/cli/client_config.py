@@ -31,6 +31,7 @@ from loggos.protocols.api.access_keys import ACCESS_KEYS_CREATE, ACCESS_KEYS_LIS
 from loggos.protocols.kafka.client_timeouts import LIBRDKAFKA_TIMEOUTS
 from loggos.security.private_files import write_private
 from loggos.security.profile import Profile, load_profile, location_beside
+from loggos.security.profile_sockets import open_socket
 
 _TIMEOUT_S: Final = 5.0
 _ACCESS_KEY_FILE: Final = "access-key"
@@ -84,7 +85,7 @@ class Target:
     def distrust(self, address: str, name: str) -> str:
         """Return why the certificate at `address` is not valid for the host `name`, or "" if it is, or the node is down."""
         try:
-            with self.profile.connect(split_address(address), _TIMEOUT_S) as plain:
+            with open_socket(self.profile, split_address(address), _TIMEOUT_S) as plain:
                 self.profile.ssl_context().wrap_socket(plain, server_hostname=name).close()
         except OSError as error:
             return error.verify_message if isinstance(error, ssl.SSLCertVerificationError) else ""

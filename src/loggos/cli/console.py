@@ -10,13 +10,14 @@ from typing import Annotated, Final
 
 from typer import Option
 
-from loggos.base.errors import ConfigError, SshError
+from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import Situation
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import listen_option
 from loggos.cli.probe import require_cluster
 from loggos.client.resolver.probe import parse_cluster
 from loggos.host.signals import stop_signals
+from loggos.lib.ssh_error import SshError
 from loggos.local.ports import listen_for_console
 from loggos.node.config import is_host, is_loopback
 from loggos.security.profile import Profile

@@ -22,6 +22,7 @@ from loggos.cli.zookeeper_options import connection_string
 from loggos.client.resolver.listeners import split_cluster
 from loggos.client.znodes import check_path
 from loggos.host.signals import stop_signals
+from loggos.security.profile_sockets import tunnel_of
 from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 
 if TYPE_CHECKING:
@@ -77,7 +78,7 @@ def mirror(
     require_cluster(cluster.hosts, cluster.profile)
     if profile := cluster.profile:
         digests = (f"{profile.user}:{profile.secret}", *own.digests)
-        tunnel = profile.tunnel() if profile.ssh else None
+        tunnel = tunnel_of(profile)
         own = replace(own, digests=digests, tls=profile.ssl_context(), server_name=CLUSTER_SERVER_NAME, tunnel=tunnel)
     ends = (remote, own) if source else (own, remote)
     report = asyncio.run(_run(Mirror(*ends, policy, warn), rescan if follow else None))

@@ -7,7 +7,6 @@ is a GET. Whether a call with an unknown outcome may be repeated is for its call
 from __future__ import annotations
 
 import http.client
-import socket
 import ssl
 from collections.abc import Callable, Iterable
 from contextlib import closing
@@ -17,10 +16,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from loggos.base.addresses import split_address
-from loggos.base.errors import ConfigError, SshError
+from loggos.base.errors import ConfigError
 from loggos.client.errors import OutcomeUnknown
 from loggos.client.idle_connections import IdleConnections
+from loggos.lib.ssh_error import SshError
 from loggos.security.basic_auth import format_basic
+from loggos.security.profile_sockets import open_socket
 from loggos.security.tls_errors import NEEDS_PROFILE
 from loggos.security.tls_errors import describe_connect_error as describe_connect_error
 
@@ -148,11 +149,7 @@ def open_connection(
     except ValueError:
         raise ConfigError(f"the admin address {address!r} is not host:port: write for example 127.0.0.1:8080") from None
     connection = HTTPConnection(host, port)
-    if profile is not None:
-        connection.sock = profile.connect((host, port), timeout_s)
-    else:
-        connection.sock = socket.create_connection((host, port), timeout_s)
-        connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    connection.sock = open_socket(profile, (host, port), timeout_s)
     if context is not None:
         from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 

@@ -26,8 +26,8 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from loggos.base.errors import SshError
 from loggos.lib.ssh import common_options
+from loggos.lib.ssh_error import SshError
 
 START_S_MAX: Final = 150.0  # The wait for a login leaves time for prompts. sshd itself ends a login after 120 s.
 _ALIVE_INTERVAL_S: Final = 3  # between keepalives; a dead server is noticed after four intervals

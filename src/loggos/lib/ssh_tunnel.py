@@ -18,8 +18,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from loggos.base.errors import SshError
 from loggos.lib.ssh import CONNECT_TIMEOUT_S
+from loggos.lib.ssh_error import SshError
 from loggos.lib.ssh_process import SshProcess, socks_connect
 
 QUICK_CONNECT_TIMEOUT_S: Final = 4  # applies while another destination is left to try; it allows for two lost SYN packets

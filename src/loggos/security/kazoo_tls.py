@@ -16,8 +16,9 @@ from kazoo.handlers.threading import SequentialThreadingHandler
 from kazoo.handlers.utils import create_tcp_connection
 from kazoo.protocol.connection import ConnectionHandler
 
-from loggos.base.errors import SshError
+from loggos.lib.ssh_error import SshError
 from loggos.security.profile import Profile
+from loggos.security.profile_sockets import open_socket, tunnel_of
 from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 from loggos.security.tls_errors import NEEDS_PROFILE, TLS_ALERT, describe_tls_failure
 
@@ -32,7 +33,7 @@ class RoutedHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazoo 
 
     def __init__(self, profile: Profile | None = None) -> None:
         super().__init__()
-        self._tunnel = profile.tunnel() if profile is not None and profile.ssh else None
+        self._tunnel = tunnel_of(profile)
         self._server = ("", 0)  # the address of the session's latest connection
 
     def create_connection(self, *args: Any, **options: Any) -> Any:
@@ -65,7 +66,7 @@ class _TunnelledClient(KazooClient):  # type: ignore[misc]  # kazoo is untyped
 
 def kazoo_client(hosts: str, profile: Profile | None, **options: Any) -> KazooClient:
     """Return a `KazooClient` for a `RoutedHandler` of the same profile, which is among the `options`."""
-    return _TunnelledClient(hosts, **options) if profile is not None and profile.ssh else KazooClient(hosts, **options)
+    return _TunnelledClient(hosts, **options) if tunnel_of(profile) else KazooClient(hosts, **options)
 
 
 def ssh_failure(profile: Profile | None) -> str:
@@ -74,8 +75,8 @@ def ssh_failure(profile: Profile | None) -> str:
     Call this before a kazoo client starts. kazoo would hide the reason, and a prompt would use up the time for connecting.
     """
     try:
-        if profile is not None and profile.ssh:
-            profile.tunnel().open()
+        if tunnel := tunnel_of(profile):
+            tunnel.open()
     except SshError as error:
         return str(error)
     return ""
@@ -167,15 +168,14 @@ class AdmissionCheck:
             options |= {"hostname": address[0]} if "check_hostname" in options else {}  # both were added in kazoo 2.11
             create_tcp_connection(socket, address, timeout=_PROBE_TIMEOUT_S, **options).close()
             return
-        with self._profile.connect(address, _PROBE_TIMEOUT_S) as plain:
+        with open_socket(self._profile, address, _PROBE_TIMEOUT_S) as plain:
             self._profile.ssl_context().wrap_socket(plain, server_hostname=CLUSTER_SERVER_NAME).close()
 
 
 def _plain_reply(address: tuple[str, int], profile: Profile | None) -> bytes:
     """Return the first bytes of a port's response to the four-letter word `ruok` without TLS, or b"" if there is none."""
-    connect = profile.connect if profile else socket.create_connection
     try:
-        with connect(address, _PROBE_TIMEOUT_S) as connection:
+        with open_socket(profile, address, _PROBE_TIMEOUT_S) as connection:
             connection.sendall(b"ruok")
             return connection.recv(len(TLS_ALERT))
     except OSError:

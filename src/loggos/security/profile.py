@@ -16,7 +16,6 @@ import json
 import logging
 import os
 import re
-import socket
 import ssl
 import stat
 import tomllib
@@ -70,14 +69,6 @@ class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         from loggos.lib.ssh_tunnel import shared_tunnel
 
         return shared_tunnel(self.ssh)
-
-    def connect(self, address: tuple[str, int], timeout_s: float | None) -> socket.socket:
-        """Return a connection to a port of a node, without TLS. With `ssh`, it is a Unix socket. Raises OSError."""
-        if self.ssh:
-            return self.tunnel().connect(address, timeout_s)
-        connection = socket.create_connection(address, timeout_s)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return connection
 
     def shares_authority(self, other: Profile) -> bool:
         """Return whether both profiles trust a common CA, which suggests that they are for the same cluster."""

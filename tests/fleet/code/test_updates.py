@@ -7,6 +7,7 @@ import site
 import subprocess
 import sysconfig
 import venv
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -29,7 +30,7 @@ def run_with_requirement(fleet: RunningFleet, folder: Path, version: str) -> Non
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(("release", "has_deployed"), [("", True), ("0ca8ef90", True), ("0ca8ef90", False)])
+@pytest.mark.parametrize(("release", "has_deployed"), [("", True), *product(["0ca8ef90", "a7fb2078"], [True, False])])
 def test_python_and_loggos_are_replaced_under_a_running_node(tmp_path: Path, release: str, has_deployed: bool) -> None:
     """An agent that has not deployed yet imports the modules for that from the other release."""
     if release and not has_released_commit():

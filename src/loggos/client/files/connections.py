@@ -17,6 +17,7 @@ from loggos.client.files.errors import RetriableError
 from loggos.client.files.limits import BUFFERED_BYTES, CONNECT_TIMEOUT_S, IDLE_CONNECTIONS_MAX, IDLE_S, TCP_TIMEOUT_S
 from loggos.client.idle_connections import IdleConnections
 from loggos.security.basic_auth import format_basic
+from loggos.security.profile_sockets import open_socket
 
 if TYPE_CHECKING:  # The modules for a secured cluster are imported late, so that a client of an unsecured one starts faster.
     from loggos.security.profile import Profile
@@ -115,7 +116,7 @@ def _connect(origin: str, timeout_s: float, profile: Profile | None, cluster_con
         else:
             from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 
-            connection.sock = profile.connect((connection.host, connection.port), timeout_s)
+            connection.sock = open_socket(profile, (connection.host, connection.port), timeout_s)
             connection.sock = cluster_context.wrap_socket(connection.sock, server_hostname=CLUSTER_SERVER_NAME)
     except OSError as error:
         connection.close()

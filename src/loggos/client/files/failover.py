@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
-from loggos.base.errors import ClientError, SshError
+from loggos.base.errors import ClientError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.files.connections import ConnectionPool, RequestBody, Response, describe_failure
 from loggos.client.files.errors import PROFILE_HINT, RetriableError, UnencodableName, error_from_response
@@ -31,6 +31,7 @@ from loggos.client.files.limits import (
     SIGN_IN_TIMEOUT_S,
 )
 from loggos.client.resolver.listeners import NeedsProfileError, WrongSecretError, parse_settings, read_listeners
+from loggos.lib.ssh_error import SshError
 
 if TYPE_CHECKING:
     from loggos.security.profile import Profile

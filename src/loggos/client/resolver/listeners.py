@@ -18,6 +18,7 @@ from loggos.base.addresses import join_address, split_address
 from loggos.base.errors import ConfigError
 from loggos.base.task_identity import rejection_in_task
 from loggos.protocols.port_query import QUERY, parse_answer
+from loggos.security.profile_sockets import open_socket
 from loggos.security.tls_errors import NEEDS_PROFILE, TLS_ALERT
 
 if TYPE_CHECKING:
@@ -120,7 +121,7 @@ def serves_zookeeper(address: str) -> bool:
 
 def connect(host: str, port: int, profile: Profile | None, connect_s: float, timeout_s: float) -> socket.socket:
     """Connect to a port of a node, with TLS if there is a profile. Raises OSError."""
-    connection = profile.connect((host, port), connect_s) if profile else socket.create_connection((host, port), connect_s)
+    connection = open_socket(profile, (host, port), connect_s)
     connection.settimeout(timeout_s)
     if profile is None:
         return connection

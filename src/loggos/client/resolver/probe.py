@@ -17,7 +17,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from loggos.base.addresses import join_address
-from loggos.base.errors import ConfigError, LoggosError, SshError
+from loggos.base.errors import ConfigError, LoggosError
 from loggos.client.resolver.listeners import (
     ZOOKEEPER_PORT,
     WrongSecretError,
@@ -29,6 +29,7 @@ from loggos.client.resolver.listeners import (
     split_endpoint,
 )
 from loggos.client.resolver.target import DEFAULT_CLUSTER
+from loggos.lib.ssh_error import SshError
 from loggos.security.tls_errors import NEEDS_PROFILE, TLS_ALERT, describe_connect_error, describe_tls_failure
 
 if TYPE_CHECKING:

@@ -10,7 +10,6 @@ TLS and SASL come from a profile or from librdkafka's settings. It never falls b
 from __future__ import annotations
 
 import select
-import socket
 import struct
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -18,12 +17,14 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from loggos.base.addresses import address_parts
-from loggos.base.errors import ClientError, SshError
+from loggos.base.errors import ClientError
 from loggos.base.limits import KAFKA_FRAME_BYTES_MAX
+from loggos.lib.ssh_error import SshError
 from loggos.protocols.kafka.codec import Buffer, after_tags, reader, writer
 from loggos.protocols.kafka.errors import Code
 from loggos.protocols.kafka.schema import messages
 from loggos.security.denials import kafka_advice
+from loggos.security.profile_sockets import open_socket
 
 if TYPE_CHECKING:
     import ssl
@@ -85,7 +86,7 @@ class BrokerConnection:
         self._hint = ""  # the likely remedy if the broker closes the connection at the next request
         self._awaits_response = False
         try:
-            self._socket = profile.connect(address, timeout_s) if profile else socket.create_connection(address, timeout_s)
+            self._socket = open_socket(profile, address, timeout_s)
         except SshError as error:
             raise KafkaFailure(f"cannot connect to Kafka at {self._where}: {error}") from None
         except OSError as error:
