@@ -85,7 +85,8 @@ def test_urls_keep_their_tls_until_a_change_is_applied_to_upgraded_nodes(tmp_pat
             shut_down_runner(f"{node.data}-fleet")
             fleet.cli("fleet", "restart", "shop.web")
             rebooted = variables(fleet)
-            assert has_former_variables(rebooted) and rebooted.keys() == former.keys()
+            assert has_former_variables(rebooted)
+            assert rebooted.keys() == former.keys() | {"PGAPPNAME"}  # which only labels connections, so every workload gets it
             wait_for(lambda: connects(WITH_TLS, rebooted), "the databases", poll_s=1)
             apply(fleet, tmp_path, changed(3601))
             assert variables(fleet) == rebooted
