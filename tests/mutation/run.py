@@ -79,6 +79,7 @@ class Bench:
 
     def start(self, *options: str) -> None:
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PYTEST", "COVERAGE"))}
+        environment.pop("CI", None)  # The copy has no history, without which the comparisons with releases would fail in CI.
         self._process = subprocess.Popen(
             [sys.executable, "-P", str(Path(__file__).with_name("worker.py")), *options],
             cwd=self.place,
