@@ -15,7 +15,7 @@ from tests.scheduling import Scheduling, next_file
 from tests.skip_ledger import may_count_cpu
 from tests.tiers import TIERS
 
-UNMEASURED_MAX = 234  # cells with `?`. Lower it after a recording, and never raise it: measure a test when you add it.
+UNMEASURED_MAX = 134  # cells with `?`. Lower it after a recording, and never raise it: measure a test when you add it.
 
 CONFTEST = """
 from tests import costs, resuming, scheduling, tiers
