@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.deployment.artifacts.uploads import upload_sources
 from loggos.fleet.code.request import BUILD
+from loggos.fleet.specs.uses import own_variables
 from loggos.fleet.state.applications import is_released
 
 if TYPE_CHECKING:
@@ -26,9 +27,6 @@ if TYPE_CHECKING:
     from loggos.fleet.api.views import Promotable
     from loggos.fleet.fleet_file.reader import FleetFile
     from loggos.fleet.specs.workloads import WorkloadSpec
-
-# The fields of a specification on which its code relies, each with its key in a fleet file.
-_RELIED_ON: Final = {"command": "command", "build": "build", "environment": "env", "uses": "uses"}
 
 
 def promoted_specs(
@@ -69,8 +67,15 @@ def _differences(source: FleetFile, ran: Mapping[str, WorkloadSpec]) -> Iterator
     for name in sorted(written.keys() | ran.keys()):
         if name not in written or name not in ran:
             yield f"only the {'release' if name in ran else 'file'} has {name}"
-        elif keys := [key for field, key in _RELIED_ON.items() if getattr(written[name], field) != getattr(ran[name], field)]:
+            continue
+        in_file, in_release = _relied_on(written[name]), _relied_on(ran[name])
+        if keys := [key for key in in_file if in_file[key] != in_release[key]]:
             yield f"{name} differs in {', '.join(keys)}"
+
+
+def _relied_on(spec: WorkloadSpec) -> dict[str, object]:
+    """Return the settings on which a workload's code relies, by their keys in a fleet file."""
+    return {"command": spec.command, "build": spec.build, "env": own_variables(spec), "uses": spec.uses}
 
 
 def _with_artifact(spec: WorkloadSpec, model: WorkloadSpec | None, target: FleetFile, source: str) -> WorkloadSpec:
