@@ -185,6 +185,18 @@ static void prove(client *c, const char *secret) {
     EVENTUALLY("the server knows the secret", proved != 0);
 }
 
+static void on_synced(int rc, const char *path, const void *synced) {
+    (void)path;
+    must(rc);
+    *(volatile int *)synced = 1;
+}
+
+static void catch_up(client *c) {
+    volatile int synced = 0;
+    must(zoo_async(c->zk, "/mine", on_synced, (const void *)&synced));
+    EVENTUALLY("its server has caught up", synced != 0);
+}
+
 static void access_control(client *c, client *other) {
     char data[NAME_BYTES];
     int size = sizeof data;
@@ -193,6 +205,7 @@ static void access_control(client *c, client *other) {
     struct ACL_vector odds = {1, &odd}, acl;
     prove(c, "user:secret");
     must(zoo_create(c->zk, "/mine", "mine", 4, &ZOO_CREATOR_ALL_ACL, ZOO_PERSISTENT, NULL, 0));
+    catch_up(other);
     say("read as a stranger", "%s", zerror(zoo_get(other->zk, "/mine", 0, data, &size, &stat)));
     say("set the acl as a stranger", "%s", zerror(zoo_set_acl(other->zk, "/mine", -1, everyone)));
     say("an acl of no scheme", "%s", zerror(zoo_create(c->zk, "/odd", NULL, -1, &odds, ZOO_PERSISTENT, NULL, 0)));

@@ -197,6 +197,8 @@ func access(c, other *client) {
 	must(c.AddAuth("digest", []byte("user:secret")))
 	_, err := c.Create(root+"/mine", []byte("mine"), 0, zk.DigestACL(zk.PermAll, "user", "secret"))
 	must(err)
+	_, err = other.Sync(root) // its server may not have the node yet
+	must(err)
 	_, _, err = other.Get(root + "/mine")
 	say("read as a stranger", name(err))
 	_, err = other.SetACL(root+"/mine", everyone, -1)

@@ -50,8 +50,10 @@ class Server:
         self.connection.request(request.method, target, request.body or None, {"Host": host, **signed.headers})
         response = self.connection.getresponse()
         reply = parse_reply(request, response.status, response.getheaders(), response.read())
-        if response.status >= 400 and (request.body or request.signing == "unsigned"):
-            self.connection.close()  # A server may close it if it has not read the body. MinIO also does after an unsigned read.
+        # A server may close the connection if it has not read the body. MinIO also does after it has rejected an empty object,
+        # or an unsigned read.
+        if response.status >= 400 and (request.body or request.operation == "PutObject" or request.signing == "unsigned"):
+            self.connection.close()
         for name in reply.keys() & {"Location", "location"}:
             reply[name] = reply[name].rpartition(host)[2]
         return self.with_aliases(reply, number)
