@@ -214,6 +214,15 @@ def test_11_promise_and_acceptance_wait_for_the_disk() -> None:
     assert not sent([ready], Accepted) and sent([ready], Accepted, after=True) == [Accepted(B2, Slot(1), Slot(1), Slot(0))]
 
 
+def test_11_a_ballot_that_only_a_heartbeat_has_brought_is_saved_before_it_is_promised() -> None:
+    engine = lone()
+    engine.step(NodeId(2), INCARNATION, Heartbeat(B2, Slot(0), 0))
+    assert not any(ready.hard_state for ready in drain(engine))
+    engine.step(NodeId(2), INCARNATION, Prepare(B2, Slot(1)))  # overtaken by the heartbeat
+    (ready,) = drain(engine, persist=False)
+    assert ready.hard_state == HardState(B2, Slot(0)) and ready.must_sync and sent([ready], Promise, after=True)
+
+
 def test_12_a_cluster_of_one_acknowledges_only_what_its_disk_has(engine_type: type[Engine]) -> None:
     world = World(voters=[1], eager_disk=False, engine=engine_type)
     node = world.nodes[NodeId(1)]
