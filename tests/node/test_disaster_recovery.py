@@ -3,17 +3,29 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
+from loggos.base.errors import ConfigError
 from loggos.base.recovery_floor import RECOVERY_INDEX_GAP, RecoveryFloor
-from loggos.node.disaster_recovery import install_recovered_state, new_identity, read_state, write_recovered_state
+from loggos.node.disaster_recovery import (
+    has_retired_log,
+    install_recovered_state,
+    keep_only_voter,
+    new_identity,
+    read_state,
+    write_recovered_state,
+)
+from loggos.node.registrations.state_machine import MembersStateMachine, NodeInfo
 from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.sim.environment.disk import SimDisk
 from loggos.sim.environment.hosts import SimEnvironment
+from loggos.storage import file_io, snapshots
 from loggos.storage import identity as identities
+from loggos.storage.identity import FIRST_CLUSTER_ID, FIRST_OLD_CLUSTER_ID, Identity
 from tests.node.kit import Ledger, MemberCluster, SimHosts, in_simulation
 from tests.node.test_startup import CountingDisk, began, cluster_id_of, host_of, site_of, writes
 from tests.waiting import until
@@ -190,3 +202,55 @@ def test_the_ballot_shows_that_a_deposed_leaders_longer_log_is_not_the_latest(co
         assert old_ballot < new_ballot == new.replica.status.ballot
 
     in_simulation(scenario)
+
+
+@pytest.mark.parametrize(
+    ("old_id", "is_new_cluster", "first_id"),
+    [
+        (FIRST_CLUSTER_ID - 1, False, FIRST_OLD_CLUSTER_ID),
+        (FIRST_CLUSTER_ID, False, FIRST_CLUSTER_ID),
+        (FIRST_CLUSTER_ID - 1, True, FIRST_CLUSTER_ID),
+    ],
+)
+def test_the_cluster_id_stays_in_its_range_unless_the_cluster_is_new(old_id: int, is_new_cluster: bool, first_id: int) -> None:
+    old = Identity(cluster="kit", node=1, incarnation=1, voters=[1], cluster_id=old_id)
+    entropy = SimpleNamespace(below=lambda bound: 5)
+    assert new_identity(old, entropy, is_new_cluster=is_new_cluster).cluster_id == first_id + 5
+
+
+def test_the_survivor_must_be_listed_once_the_members_have_changed() -> None:
+    members = MembersStateMachine()
+    registry = StateMachineRegistry([members], lambda origin, epoch: False)
+    assert keep_only_voter(registry, members, 2) == ()
+    members.nodes.put(NodeInfo(1, 0, "10.0.0.1:7000", True, True))
+    with pytest.raises(ConfigError, match="node 2 is not a member in this state"):
+        keep_only_voter(registry, members, 2)
+    assert registry.slot == 0
+
+
+def test_a_damaged_snapshot_is_reported_and_the_journal_is_still_read() -> None:
+    async def read(env: Any) -> tuple[int, int]:
+        await file_io.write_new(env.disk, snapshots.snapshot_path(1), b"damaged" * 100)
+        registry = StateMachineRegistry([Ledger()], lambda origin, epoch: False)
+        report = await read_state(env.disk, registry)
+        return len(report.damages), registry.index
+
+    async def scenario(cluster: MemberCluster) -> None:
+        await began(cluster)
+        node = cluster.nodes[1]
+        assert await cluster.site.on(1, lambda: read(node.env)) == (1, node.replica.index)
+
+    in_simulation(scenario, voters=1)
+
+
+def test_a_recovery_keeps_the_old_log_in_the_data_directory() -> None:
+    async def scenario(cluster: MemberCluster) -> None:
+        is_kept = lambda: has_retired_log(cluster.nodes[1].env.disk)
+        await began(cluster)
+        assert not await cluster.site.on(1, is_kept)
+        await cluster.stop()
+        await recover(cluster, 1)
+        await began(cluster)
+        assert await cluster.site.on(1, is_kept)
+
+    in_simulation(scenario, voters=1)

@@ -11,7 +11,8 @@ import pytest
 from loggos.base.ids import NodeId
 from loggos.base.interfaces import Disk
 from loggos.host.environment import HostClock
-from loggos.node.disk_space import DiskSpaceMonitor
+from loggos.node.disk_space import DISK_LOW_RESIGN_MS, DiskSpaceMonitor
+from loggos.sim.environment.hosts import SimEnvironment
 
 
 class Owner:
@@ -57,3 +58,25 @@ def test_the_disk_monitor_describes_the_shortage(free_bytes: int, finds_no_room:
         assert re.search(reported, watch.shortage)
 
     asyncio.run(program())
+
+
+def test_a_node_that_stays_low_on_space_yields_the_leadership_once_per_interval() -> None:
+    yielded_s: list[float] = []
+
+    class Leader(Owner):
+        def yield_leadership(self) -> None:
+            yielded_s.append(asyncio.get_running_loop().time())
+
+    async def main(env) -> None:
+        monitor = DiskSpaceMonitor(cast(Disk, Volume(0)), Leader(False), env.clock, 64 << 20, NodeId(1), votes=True)
+        monitor.update_peer(NodeId(2), has_space=True)
+        await monitor.run()
+
+    async def scenario() -> None:
+        site.host("n1").start(main)
+        await asyncio.sleep(2 * DISK_LOW_RESIGN_MS / 1000)
+
+    with SimEnvironment(1) as site:
+        site.run(scenario())
+    assert len(yielded_s) == 2
+    assert yielded_s[1] - yielded_s[0] == pytest.approx(DISK_LOW_RESIGN_MS / 1000, abs=1.1)

@@ -5,10 +5,18 @@ from __future__ import annotations
 import pytest
 from hypothesis import strategies as st
 
-from loggos.base.events import NodeMaintenanceChanged, NodeRemoved, RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.events import (
+    NodeMaintenanceChanged,
+    NodePreferenceChanged,
+    NodeRemoved,
+    RegistrationDraining,
+    RegistrationFenced,
+    RegistrationLive,
+)
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Outcome
 from loggos.node.registrations.state_machine import (
+    REGISTRATION_ADDRESSES_MAX,
     Address,
     CancelDrain,
     ChangeNodes,
@@ -19,10 +27,12 @@ from loggos.node.registrations.state_machine import (
     Location,
     MembersStateMachine,
     NodeInfo,
+    PreferZone,
     Register,
     RegistrationState,
     ReleaseRestartTurn,
     SetMaintenance,
+    SetZone,
     StartDrain,
     TakeRestartTurn,
 )
@@ -134,3 +144,32 @@ def test_a_removed_node_is_fenced_then_announced_and_cannot_register_again() -> 
     assert machine.events(outcome, machine.EMITS) == [RegistrationFenced(2, "data", 1), NodeRemoved(2)]
     assert not len(machine.registrations)
     assert machine.apply(Index(3), stamps, command, False).reason == "node 2 is not a member of the cluster"
+
+
+def test_a_change_of_preference_is_announced_for_exactly_the_nodes_that_it_affects() -> None:
+    machine = MembersStateMachine()
+    events = lambda command: machine.events(apply(machine, command), [NodePreferenceChanged])
+    assert events(SetZone(1, "a")) == events(SetZone(2, "b")) == events(SetZone(3, "c")) == []
+    assert events(PreferZone("a")) == [NodePreferenceChanged(1, True)]
+    assert events(PreferZone("a")) == []
+    assert events(PreferZone("b")) == [NodePreferenceChanged(1, False), NodePreferenceChanged(2, True)]
+    assert machine.preferred_zone == "b"
+    assert events(SetZone(3, "b")) == [NodePreferenceChanged(3, True)]
+    assert events(SetZone(2, "")) == [NodePreferenceChanged(2, False)]
+    assert events(PreferZone("")) == [NodePreferenceChanged(3, False)]
+    assert not any(map(machine.is_preferred, (1, 2, 3)))
+
+
+def test_a_replacement_cancels_the_drain_of_its_id() -> None:
+    machine = MembersStateMachine()
+    apply(machine, StartDrain(Drain(2, accepts_loss=True)))
+    apply(machine, ChangeNodes((), (), replaced=(2,)))
+    assert machine.drains[2] == Drain(2, is_cancelled=True)
+
+
+def test_a_registration_has_a_limited_number_of_addresses() -> None:
+    machine = MembersStateMachine()
+    apply(machine, register())
+    addresses = (Address("kafka", "a:1"),) * (REGISTRATION_ADDRESSES_MAX + 1)
+    assert "at most" in apply(machine, ChangeState(1, "data", 1, RegistrationState.LIVE, addresses)).reason
+    assert apply(machine, ChangeState(1, "data", 1, RegistrationState.LIVE, addresses[1:])).is_done
