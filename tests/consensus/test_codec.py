@@ -184,6 +184,7 @@ def test_an_entry_count_that_exceeds_the_message_is_rejected() -> None:
         Promise(
             Ballot(257), Slot(5), (Entry(Slot(4), Ballot(257), Ballot(257), EntryKind.NOOP, b""),), Slot(0), Slot(0), Slot(0)
         ),
+        Promise(Ballot(257), Slot(5), (), Slot(0), Slot(0), Slot(0), upto=Slot(4)),
         Accepted(Ballot(257), Slot(5), Slot(4), Slot(0)),
         Fetch(Slot(0)),
         ReadIndexReply(1, -2),
@@ -249,3 +250,22 @@ def test_entries_survive() -> None:
     assert codec.decode_entry(memoryview(encoded), 2) == (entry, len(encoded) - 4)
     with pytest.raises(PeerError):
         codec.decode_entry(memoryview(encoded)[:-5], 2)
+
+
+def test_a_truncated_membership_change_is_refused() -> None:
+    membership = Membership({NodeId(1): Voter(Incarnation(1), Slot(1))}, {})
+    encoded = codec.encode_change(membership, b"")
+    assert codec.decode_change(encoded + b"batch") == (membership, b"batch")
+    for size_bytes in range(len(encoded)):
+        with pytest.raises(PeerError):
+            codec.decode_change(encoded[:size_bytes])
+
+
+def test_a_codec_follows_the_layouts_that_it_is_given() -> None:
+    wire = codec.MessageCodec({9: codec.Layout(Heartbeat, "BBB?")})
+    message = Heartbeat(Ballot(1), Slot(2), 3, True)
+    assert wire.encode(message) == bytes([9, 1, 2, 3, 1]) and wire.decode(bytes([9, 1, 2, 3, 1])) == message
+    with pytest.raises(PeerError, match="invalid boolean"):
+        wire.decode(bytes([9, 1, 2, 3, 2]))
+    with pytest.raises(AssertionError):
+        codec.MessageCodec({9: codec.Layout(Heartbeat, "BBB")})

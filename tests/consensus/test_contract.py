@@ -7,6 +7,7 @@ import pytest
 from loggos.base.ids import NodeId, Slot, make_ballot
 from loggos.base.limits import ELECTION_TIMEOUT_MS, HEARTBEAT_MS
 from loggos.consensus.engine import Engine, EngineLimits
+from loggos.consensus.read_index import REFUSED
 from loggos.consensus.types import HardState, Role
 from tests.consensus.harness import Node, World
 
@@ -208,3 +209,24 @@ def test_rule_6_a_readmitted_voter_counts_even_if_one_node_alone_knows_that(engi
     world.crash(leader.node)
     write(world, b"after")
     assert other.state == [b"after"]
+
+
+def test_a_read_that_no_quorum_confirms_fails_after_the_barrier_timeout(engine_type: type[Engine]) -> None:
+    world = World(engine=engine_type, bounds=EngineLimits(barrier_timeout_ms=50))
+    leader, *_ = settled(world)
+    world.isolate(leader.node)
+    context = world.request_read(leader)
+    world.run(40)
+    assert leader.reads == []
+    world.run(10)
+    assert leader.reads == [(context, REFUSED)] and world.leader() is leader
+
+
+def test_a_follower_needs_ticks_while_its_read_is_unanswered(engine_type: type[Engine]) -> None:
+    world = World(engine=engine_type)
+    _, follower, _ = settled(world)
+    assert follower.engine.idle_ms() > 0
+    world.request_read(follower)
+    assert follower.engine.idle_ms() == 0
+    world.flush()
+    assert follower.engine.idle_ms() > 0

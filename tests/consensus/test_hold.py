@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from loggos.base.ids import NO_NODE
 from loggos.base.limits import ELECTION_TIMEOUT_MS
 from loggos.consensus.engine import Engine
 from tests.consensus.harness import World
@@ -38,3 +39,9 @@ def test_a_node_with_apply_paused_does_not_lead(engine_type: type[Engine]) -> No
     first.engine.pause_apply(False)
     world.run(3 * ELECTION_TIMEOUT_MS)
     assert world.leader() is first
+
+
+def test_a_leader_that_pauses_apply_no_longer_names_itself_as_the_leader(engine_type: type[Engine]) -> None:
+    leader = World(engine=engine_type).elect()
+    leader.engine.pause_apply(True)
+    assert leader.engine.status().leader == NO_NODE

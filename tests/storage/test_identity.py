@@ -256,3 +256,18 @@ def test_another_engine_is_refused_although_the_identity_is_gone_and_the_journal
             await identity.load(disk, consensus="raft")
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("owner", "engine"),
+    [(identity.encode_owner(msgspec.structs.replace(OURS, consensus="raft")), "raft"), (b"", None), (b"no identity", None)],
+    ids=["intact", "absent", "malformed"],
+)
+def test_the_journal_names_its_engine_only_with_a_valid_copy_of_the_identity(owner: bytes, engine: str | None) -> None:
+    async def main() -> None:
+        disk = MemoryDisk()
+        journal = (await open_journal(disk, segment_bytes=8192, owner=owner)).journal
+        await journal.persist(None, [entry(1)], sync=True)
+        assert await identity.engine_in_journal(disk) == engine
+
+    asyncio.run(main())

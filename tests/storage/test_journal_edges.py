@@ -182,3 +182,53 @@ def test_a_hard_state_that_another_batch_saves_first_needs_none_of_its_own() -> 
 
     for filled in range(SEGMENT_BYTES // JOURNAL_SECTOR_BYTES):
         asyncio.run(main(filled))
+
+
+def test_a_sparse_read_keeps_a_block_whose_only_data_is_its_first_byte() -> None:
+    async def main() -> None:
+        disk = MemoryDisk()
+        data = bytes(file_io.JOURNAL_FILL_BYTES) + b"\1\0"
+        await (await disk.open("segment", create=True)).write(0, [data])
+        assert (await file_io.read_sparse(disk, "segment"))[-3:] == b"\0\1\0"
+
+    asyncio.run(main())
+
+
+def test_a_segment_that_fills_the_disk_while_it_is_prepared_is_removed() -> None:
+    class Overcommitted(MemoryDisk):
+        async def free_bytes(self) -> int:
+            return 1 << 40
+
+    async def main() -> None:
+        disk = Overcommitted()
+        journal = await begun(disk)
+        await journal.persist(None, [entry(1)], sync=True)
+        disk.free = 0
+        with pytest.raises(OutOfSpaceError):
+            await journal.prepare_next()
+        assert list(disk.names) == [segment_path(DIRECTORY, 1)]
+
+    asyncio.run(main())
+
+
+def test_a_blank_oldest_segment_that_is_not_the_first_is_damage() -> None:
+    async def main() -> None:
+        disk = MemoryDisk()
+        await disk.make_directory(DIRECTORY)
+        await (await disk.open(segment_path(DIRECTORY, 2), create=True)).write(0, [bytes(SEGMENT_BYTES)])
+        with pytest.raises(DamageError, match="no valid opening"):
+            await open_journal(disk, segment_bytes=SEGMENT_BYTES)
+
+    asyncio.run(main())
+
+
+def test_recovery_defers_no_entry_beyond_a_gap() -> None:
+    async def main() -> None:
+        disk = MemoryDisk()
+        await (await begun(disk)).persist(state(257, chosen=3), [entry(1), entry(3)], sync=True)
+        recovery = JournalRecovery(disk, DIRECTORY, SEGMENT_BYTES)
+        recovery.limit_memory(Slot(0), 0)
+        found = await recovery.scan()
+        assert found.deferred_upto == 1 and found.entries == {Slot(3): entry(3)}
+
+    asyncio.run(main())

@@ -86,3 +86,28 @@ def test_a_header_may_end_where_the_bytes_end() -> None:
     data = b"".join(bytes(chunk) for chunk in chunks)
     assert journal_format.parse_header(data[: journal_format.HEADER_BYTES], 0) is not None
     assert journal_format.parse_header(data[: journal_format.HEADER_BYTES - 1], 0) is None
+
+
+def test_an_opening_of_the_wrong_size_is_malformed() -> None:
+    body = journal_format.opening_item(4096, HardState(Ballot(1), Slot(1)), 1).fixed
+    for wrong in (body[:-1], body + b"\0"):
+        with pytest.raises(journal_format.MalformedError, match="wrong size"):
+            journal_format.decode_opening(memoryview(wrong))
+
+
+def segment_head(entry: Entry) -> bytes:
+    items = [journal_format.opening_item(4096, HardState(Ballot(1), Slot(1)), 1), journal_format.entry_item(entry)]
+    return b"".join(journal_format.encode_batch(1, 0, 1, items)[0])
+
+
+def test_the_owner_is_found_only_in_an_intact_record() -> None:
+    head = segment_head(journal_format.owner_entry(b"identity"))
+    assert journal_format.find_owner(head + bytes(100)) == b"identity"
+    assert journal_format.find_owner(head[:-1]) == b""
+    assert journal_format.find_owner(head[:-1] + b"?") == b""
+    assert journal_format.find_owner(bytes(512)) == b""
+
+
+def test_a_log_entry_is_not_taken_for_the_owner() -> None:
+    head = segment_head(Entry(Slot(1), Ballot(257), Ballot(257), EntryKind.DATA, b"payload"))
+    assert journal_format.find_owner(head) == b""

@@ -6,6 +6,7 @@ import asyncio
 from random import Random
 
 import pytest
+from crc32c import crc32c
 
 from loggos.base.errors import DamageError, OutOfSpaceError
 from loggos.base.ids import Slot
@@ -237,6 +238,41 @@ def test_an_unreadable_sector_is_damage() -> None:
         assert reader is not None and reader.slot == 1 and len(reader.skipped) == 1
         disk.names[path(1)].is_bad = True
         with pytest.raises(DamageError):
+            await (await SnapshotStore.open(disk)).latest()
+
+    asyncio.run(main())
+
+
+def test_a_disk_that_is_full_at_the_sync_aborts_the_snapshot() -> None:
+    class FullAtSync(MemoryDisk):
+        def step(self, what: str, path: str) -> None:
+            if what == "sync":
+                raise OutOfSpaceError("no space left on device")
+            super().step(what, path)
+
+    async def main() -> None:
+        disk = FullAtSync()
+        store = await SnapshotStore.open(disk)
+        with pytest.raises(OutOfSpaceError):
+            await make(store, 7)
+        assert not disk.names and await store.latest() is None
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("offset", "field", "message"),
+    [(36, b"\x09", "of kind 9"), (12, (snapshots.SNAPSHOT_FRAME_BYTES_MAX + 1).to_bytes(4, "big"), "of kind 1 with")],
+    ids=["kind", "length"],
+)
+def test_a_frame_with_a_valid_checksum_and_an_impossible_header_is_damage(offset: int, field: bytes, message: str) -> None:
+    async def main() -> None:
+        disk = MemoryDisk()
+        await make(await SnapshotStore.open(disk), 7)
+        live = disk.names[path(7)].live
+        live[offset : offset + len(field)] = field
+        live[4:8] = crc32c(live[8 : snapshots.HEADER_BYTES]).to_bytes(4, "big")
+        with pytest.raises(DamageError, match=message):
             await (await SnapshotStore.open(disk)).latest()
 
     asyncio.run(main())

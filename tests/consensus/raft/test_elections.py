@@ -1,9 +1,13 @@
-"""For how long a voter waits for the candidate that it has voted for."""
+"""For how long a voter waits for the candidate that it has voted for, and when a candidate stops counting votes."""
 
 from __future__ import annotations
 
 import pytest
 
+from loggos.base.ids import NodeId, Slot
+from loggos.consensus.raft.log import Term
+from loggos.consensus.raft.messages import VoteReply
+from tests.consensus.harness import FIRST_INCARNATION
 from tests.consensus.raft.script import Script
 
 
@@ -19,3 +23,22 @@ def test_a_candidate_that_failed_while_the_vote_was_written_is_not_waited_for(ha
     script.held.clear()
     script[1].persist()
     assert script.elect(200).engine.term == 3
+
+
+def test_a_candidate_that_begins_to_install_a_snapshot_is_not_elected_by_a_late_vote() -> None:
+    script = Script(voters=5)
+    first = script.delayed_vote(2, term=2, voter=3)
+    script.deliver(first)
+    script[2].engine.pause_apply(True)
+    script[2].engine.step(NodeId(4), first.incarnation, first.message)
+    assert not script[2].engine.is_leading()
+
+
+def test_a_candidate_that_finds_a_leader_ignores_late_pre_votes() -> None:
+    script = Script()
+    script[2].engine.start_pre_vote()
+    script[2].pump()
+    script.replicate(1, to=[2])
+    granted = VoteReply(Term(1), True, Term(1), True, Slot(1), Term(1))
+    script[2].engine.step(NodeId(3), FIRST_INCARNATION, granted)
+    assert script[2].engine.term == 1 and script[2].engine.status().leader == 1

@@ -5,10 +5,13 @@ from __future__ import annotations
 import pytest
 
 from loggos.base.errors import DamageError
-from loggos.base.ids import Slot
+from loggos.base.ids import NodeId, Slot
 from loggos.base.limits import HEARTBEAT_MS, SNAPSHOT_WAIT_MS
 from loggos.consensus.raft.engine import Raft
 from loggos.consensus.raft.log import Term
+from loggos.consensus.raft.messages import AppendEntries
+from loggos.consensus.types import Entry, EntryKind
+from tests.consensus.harness import FIRST_INCARNATION
 from tests.consensus.raft.script import Script, diverged
 
 
@@ -112,3 +115,33 @@ def test_the_entries_after_a_snapshot_are_sent_as_soon_as_it_has_arrived():
     assert script[1].install(snapshot)
     script[2].engine.snapshot_sent(follower, snapshot.slot, True)
     assert script[2].engine.lead.peers[follower].sent > snapshot.slot
+
+
+def test_compaction_releases_every_entry_that_it_covers() -> None:
+    script = Script()
+    script.write(1, b"covered", b"kept")
+    script.replicate(1, to=[2, 3])
+    script[2].compact(keep=1)
+    assert [entry.payload for entry in script[2].engine.log.entries.values()] == [b"kept"]
+
+
+def test_a_stale_leader_cannot_overwrite_entries_from_a_later_leaders_snapshot() -> None:
+    script = Script(voters=5)
+    script.write(1, b"lost 2", b"lost 3")
+    stale = [packet for packet in script.network if packet.to == 5]
+    assert script.campaign(2, term=2, asking=[3, 4])
+    script.replicate(2, to=[3, 4])
+    assert script[5].install(script[2].make_snapshot())
+    for packet in stale:
+        script.deliver(packet)
+    assert script.terms(5) == []
+    assert script.heal_and_read_log() == []
+
+
+def test_entries_that_contradict_a_committed_one_are_neither_stored_nor_acknowledged() -> None:
+    script = diverged()
+    conflicting = Entry(Slot(2), Term(1), Term(1), EntryKind.DATA, b"lost 2")
+    script.network.clear()
+    script[3].engine.step(NodeId(2), FIRST_INCARNATION, AppendEntries(Term(2), Slot(1), Term(1), (conflicting,), Slot(1), 0))
+    script[3].pump()
+    assert script.terms(3) == [1, 2, 2] and not script.network

@@ -94,3 +94,13 @@ def test_a_removed_leader_is_elected_again_if_only_it_has_the_removal() -> None:
     script.restart(1)
     assert script.heal_and_read_log() == []
     assert script.leader() is script[2] and list(script[2].engine.membership.voters) == [2]
+
+
+def test_a_voter_stops_waiting_for_the_successor_when_their_connection_breaks() -> None:
+    script = Script()
+    script.isolate(2)
+    step_down(script)
+    script.flush()
+    script.crash(2)
+    script.run(2 * script.bounds.election_stagger_ms + 10)  # its turn is after nodes 1 and 2
+    assert script.leader() is script[3]
