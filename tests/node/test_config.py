@@ -147,6 +147,14 @@ BAD: dict[str, tuple[dict[str, Any], str]] = {
         changed(ports={"peer": 9}),
         "ports.peer is 9, but this node's address has 2185: remove the key",
     ),
+    "an unknown engine": (changed(consensus="zab"), "consensus is 'zab': write .*'raft'"),
+    "a word of five letters": (changed(coordination={"four_letter_words": ["stats"]}), "four_letter_words has 'stats'"),
+    "an address and voters": (changed(address="127.0.0.1:2185"), r"address replaces \[voters\]"),
+    "an address with too large an id": (changed(voters={}, address="127.0.0.1:2185", id=256), "id is 256: node ids are"),
+    "an address without a port": (changed(voters={}, address="127.0.0.1"), "address: the address '127.0.0.1' is not host:port"),
+    "a web console at port zero": (changed(console={"port": 0}), "console.port is 0: write 1 to 65535"),
+    "a web console's port too high": (changed(console={"port": 65536}), "console.port is 65536"),
+    "a URL without a scheme": (changed(console_url="console.example"), "console_url is 'console.example': write a URL"),
     "a negative limit": (changed(coordination={"connections_per_address_max": -1}), "connections_per_address_max is below 0"),
     "security without secrets": (changed(security={"mode": "enforced"}), "security.secrets is missing"),
     "secrets without security": (changed(security={"secrets": "s"}), 'security.secrets is set, but the mode is "off"'),
@@ -290,3 +298,30 @@ def test_addresses() -> None:
         with pytest.raises(ConfigError, match="not host:port"):
             parse_address(f"[fe80::1%{zone}]:1")
     check(from_dict(GOOD))
+
+
+@pytest.mark.parametrize(
+    ("changes", "url"),
+    [
+        ({}, ""),
+        ({"console": {"port": 81}, "insecure": True}, "http://127.0.0.1:81"),
+        ({"console": {"port": 81}, "security": {"mode": "enforced", "secrets": "/s"}}, "https://192.0.2.1:81"),
+        ({"console": {"port": 81}, "console_url": "https://console.example"}, "https://console.example"),
+    ],
+)
+def test_the_web_consoles_url_is_on_loopback_unless_the_node_is_secured(changes: dict[str, Any], url: str) -> None:
+    assert from_dict(changed(voters={"1": "192.0.2.1:2185"}, insecure=True) | changes).ui_url == url
+
+
+def test_a_node_behind_nat_is_reached_locally_at_its_inner_host() -> None:
+    plain = from_dict(GOOD)
+    behind_nat = msgspec.structs.replace(plain, inner_host="10.0.0.1")
+    assert plain.seen_locally("192.0.2.1:2181") == "192.0.2.1:2181"
+    assert behind_nat.seen_locally("192.0.2.1:2181") == "10.0.0.1:2181"
+    assert behind_nat.seen_locally("") == ""
+
+
+def test_an_override_of_one_port_keeps_the_files_other_ports(tmp_path: Path) -> None:
+    path = write(tmp_path, 'id = 1\ndata = "/d"\naddress = "127.0.0.1:2185"\n[ports]\nzookeeper = 1\nconsole = 2\n')
+    made = load(path, {"data": "/other", "ports": {"console": 3}})
+    assert (made.data, made.ports.zookeeper, made.ports.console) == ("/other", 1, 3)

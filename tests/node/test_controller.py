@@ -219,3 +219,36 @@ def test_the_next_leader_continues_with_what_is_left() -> None:
         assert {node for node, _ in deciding.calls if node != leader.number} == {cluster.leader and cluster.leader.number}
 
     in_simulation(scenario)
+
+
+class Overloaded(Deaf):
+    """A log that rejects the first proposal."""
+
+    has_rejected = False
+
+    def propose(self, machine: int, command: bytes, **how: object) -> None:
+        if not self.has_rejected:
+            self.has_rejected = True
+            raise OverloadedError("the log is full")
+        super().propose(machine, command, **how)
+
+
+def test_the_controller_retries_a_rejected_proposal_and_plans_nothing_while_it_is_in_flight() -> None:
+    with SimEnvironment(1) as env:
+
+        async def node(ports: Environment) -> None:
+            log, commands = Overloaded(), [Finish(7), Finish(8)]
+            controller = Controller(ports, log, WORK, [Work().tasks], lambda changed, cluster_ms: (commands, LATER_MS))  # type: ignore[arg-type]
+            controller.leader_changed(NodeId(1), True)
+            await asyncio.sleep(CONTROLLER_RETRY_MS / 1000 / 2)
+            assert log.has_rejected and not log.taken
+            await asyncio.sleep(CONTROLLER_RETRY_MS / 1000)
+            assert log.taken == [command.encoded() for command in commands]
+            await asyncio.sleep(3 * LATER_MS / 1000)
+            assert len(log.taken) == len(commands)
+
+        async def main() -> None:
+            await env.host("one").start(node)
+
+        env.run(main(), limit_s=10)
+        assert not env.failures

@@ -158,3 +158,20 @@ def test_the_cluster_is_left_alone_where_nobody_waits(is_new: bool) -> None:
         assert leader.replica.registry.slot == before
 
     in_simulation(scenario)
+
+
+def test_a_node_that_starts_last_knows_the_levels_that_its_peers_announced_during_its_start() -> None:
+    """The peers' handshakes arrive before the node's replica exists, and the peers have no reason to repeat them."""
+
+    async def scenario(cluster: MemberCluster) -> None:
+        for number in cluster.nodes:
+            release(cluster, number, is_new=True)
+        cluster.start(1, 2)
+        await cluster.until_led()
+        await asyncio.sleep(2)
+        cluster.start(3)
+        last = cluster.nodes[3]
+        await until(lambda: last.runs)
+        await until(lambda: last.replica.levels.next(OLDEST_LEVEL) == Later.LEVEL, 2)
+
+    in_simulation(scenario, voters=2, learners=1)

@@ -7,11 +7,22 @@ from typing import Any
 
 import pytest
 
+from loggos.base.errors import PeerError
 from loggos.base.ids import NodeId
 from loggos.base.interfaces import Environment, ProtocolFactory
 from loggos.base.limits import PEER_HELLO_RETRY_MS, SNAPSHOT_TRANSFER_STALL_MS
 from loggos.node.peers import PEER_SUSPECT_MS, PeerLink, PeerMesh
-from loggos.node.wire import PROTOCOL, BootstrapState, FrameReader, FrameType, Hello, decode_hello, encode_hello, frame
+from loggos.node.wire import (
+    PROTOCOL,
+    PROTOCOL_OF_ENGINE,
+    BootstrapState,
+    FrameReader,
+    FrameType,
+    Hello,
+    decode_hello,
+    encode_hello,
+    frame,
+)
 from loggos.sim.environment.hosts import SimEnvironment
 from tests.node.kit import PEER_PORT, ClusterNode, MemberCluster, SimHosts, in_simulation
 from tests.waiting import until
@@ -297,3 +308,60 @@ def test_a_connection_given_up_as_it_was_made_is_not_used() -> None:
 
         env.run(scenario())
         assert not env.failures
+
+
+def test_a_broken_inbound_connection_is_reported_once_although_both_are_reopened() -> None:
+    with SimEnvironment(1) as env:
+        one, two, owner = env.host("one"), env.host("two"), Greeted()
+
+        async def dial(ports: Environment) -> None:
+            addresses = {NodeId(2): (two.address, PEER_PORT)}
+            await PeerMesh(ports, owner, HELLOS[1], addresses, print, print).start("", PEER_PORT)
+
+        async def answer_and_break(ports: Environment) -> None:
+            await ports.network.listen("", PEER_PORT, asyncio.Protocol)
+            transport, _ = await ports.network.connect(one.address, PEER_PORT, asyncio.Protocol)
+            transport.writelines(frame(FrameType.HELLO, encode_hello(HELLOS[2])))
+            await asyncio.sleep(2 * PEER_SUSPECT_MS / 1000)
+            assert owner.lost == 0
+            transport.abort()
+
+        async def scenario() -> None:
+            await one.start(dial)
+            await two.start(answer_and_break)
+            await asyncio.sleep(1)
+            assert owner.lost == 1
+
+        env.run(scenario())
+        assert not env.failures
+
+
+class Rivals(Owner):
+    """Records the peers that are reported as foreign."""
+
+    def __init__(self) -> None:
+        self.foreign: list[NodeId] = []
+
+    def peer_foreign(self, node: NodeId, hello: Hello) -> None:
+        self.foreign.append(node)
+
+
+@pytest.mark.parametrize(("own_id", "peer_id", "is_reported"), [(0, 0, True), (0, 5, True), (5, 5, True), (5, 0, False)])
+def test_a_peer_with_another_engine_is_rejected_and_reported_unless_only_this_node_has_data(
+    own_id: int, peer_id: int, is_reported: bool
+) -> None:
+    with SimEnvironment(1) as env:
+        host, owner = env.host("one"), Rivals()
+
+        async def check(ports: Environment) -> None:
+            own = Hello(PROTOCOL_OF_ENGINE["paxos"], "kit", 1, 7, BootstrapState.FRESH, [1, 2], own_id)
+            other = Hello(PROTOCOL_OF_ENGINE["raft"], "kit", 2, 7, BootstrapState.FRESH, [1, 2], peer_id)
+            mesh = PeerMesh(ports, owner, own, {NodeId(2): (host.address, PEER_PORT)}, print, print)
+            with pytest.raises(PeerError, match="node 2 runs the consensus engine raft, this node paxos"):
+                mesh.check_hello(other)
+
+        async def scenario() -> None:
+            await host.start(check)
+
+        env.run(scenario())
+        assert not env.failures and owner.foreign == ([2] if is_reported else [])
