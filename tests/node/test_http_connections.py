@@ -128,7 +128,7 @@ def test_a_body_is_accepted_up_to_the_limit(size: int, status: bytes) -> None:
     run(scenario)
 
 
-def test_a_client_with_an_invalid_request_may_go_on_sending_for_a_while_without_a_reset() -> None:
+def test_a_client_with_an_invalid_request_may_keep_sending_for_a_while_without_a_reset() -> None:
     async def scenario(site: Site) -> None:
         caller = await site.connect(b"not a request\r\n\r\n")
         assert caller.received.startswith(b"HTTP/1.1 400") and caller.has_ended
