@@ -100,7 +100,8 @@ class OwnNode:
             if status.state == "failed" or time.monotonic() > deadline:
                 output = fleet.send(FLEET_LOGS(name=name)).output
                 last_line = b"".join(each.data for each in output).decode(errors="replace").splitlines()[-1:]
-                raise StartError(" ".join([status.cause.what if status.cause else f"It is {status.state}.", *last_line]))
+                outcome = "It has failed." if status.state == "failed" else f"It is still {status.state} after {_TRIAL_S:.0f} s."
+                raise StartError(" ".join([status.cause.what if status.cause else outcome, *last_line]))
             time.sleep(_POLL_S)
 
     def _is_full(self, fleet: FleetClient, trial: str) -> bool:

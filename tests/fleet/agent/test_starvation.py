@@ -18,7 +18,7 @@ from loggos.fleet.controller.step import Step
 from loggos.fleet.fleet_file.workload import default_spec
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.runner.interface import TaskStatus
-from loggos.fleet.specs.workloads import Kind, Postgres, Redis, Session
+from loggos.fleet.specs.workloads import TRIAL, Kind, Postgres, Redis, Session
 from loggos.fleet.state.commands import ReportTask
 from loggos.lib.starvation import STRETCH_MAX
 from loggos.lib.task_clock import task_timeout
@@ -180,6 +180,8 @@ def test_the_controller_waits_for_a_start_that_is_reported_as_starved(problem):
         ({"name": PROXY}, "critical"),
         ({"postgres": Postgres()}, "critical"),
         ({"redis": Redis()}, "critical"),
+        ({"kind": Kind.TASK, "name": TRIAL.format(node=12)}, "critical"),
+        ({"kind": Kind.TASK, "name": "trial-of-node-js"}, "batch"),
         ({}, "service"),
         ({"kind": Kind.TASK, "name": "shop.release", "application": "shop"}, "service"),
         ({"kind": Kind.TASK, "session": Session("shop.db")}, "service"),

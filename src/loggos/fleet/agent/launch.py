@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
@@ -13,7 +14,7 @@ from loggos.fleet.managed.registry import BUILT_IN, managed_of
 from loggos.fleet.runner.arguments import expand
 from loggos.fleet.runner.interface import Launch, Priority
 from loggos.fleet.runner.settings import APPLICATION_PREFIX, HANG_MS, TASKS_ACCOUNT
-from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.specs.workloads import TRIAL, Kind, WorkloadSpec
 from loggos.fleet.state.applications import is_release_command
 from loggos.fleet.state.table_rows import Task
 
@@ -44,6 +45,9 @@ def priority_of(spec: WorkloadSpec) -> Priority:
     """Return a workload's place on a busy machine. A person waits for a session or a release command, and it may hold locks."""
     managed = managed_of(spec)
     if managed.is_database or managed.serves_routes:
+        return "critical"
+    # A node's trial task is short, and reserves almost no CPU. If other tasks starved it, a good upgrade would be undone.
+    if re.fullmatch(TRIAL.format(node=r"\d+"), spec.name):
         return "critical"
     is_interactive = spec.session is not None and not spec.session.is_drill
     return "service" if spec.kind is Kind.SERVICE or is_interactive or is_release_command(spec) else "batch"
