@@ -214,6 +214,18 @@ def test_a_move_keeps_the_spread_over_zones():
     assert world.where() == {1: 3, 2: 2, 3: 1}
 
 
+@pytest.mark.parametrize("zone", "ab")
+def test_a_replica_that_leaves_its_node_stays_in_its_zone_if_the_other_has_one(zone):
+    world = Fleet(4)
+    zones = dict(enumerate("aabb", 1))
+    for node in zones:
+        world.join(node, replace(OFFER, labels=(("zone", zones[node]),)))
+    world.apply(service(count=2, spread="zone"), ticks=3)
+    world.maintain(next(node for node in world.where() if zones[node] == zone))
+    world.run(30)
+    assert sorted(zones[node] for node in world.where().elements()) == ["a", "b"]
+
+
 @pytest.mark.parametrize("failure", [NO_RUNC, None])
 def test_a_move_that_fails_or_hangs_costs_no_replica_and_is_not_repeated(failure):
     world = without_node_3(service(count=3))
@@ -347,6 +359,18 @@ def test_renewed_replicas_are_replaced_one_at_a_time(shape, at_least):
         world.do(Renew(task.node, task.epoch, task.id, "the CA has changed"))
     world.run_serving(25, at_least)
     assert len(world.serving()) == len(old) and all(world.machine.tasks[task.id].state is TaskState.ENDED for task in old)
+
+
+@pytest.mark.parametrize("ticks_apart", [0, 1, 10])
+@pytest.mark.parametrize("count", [2, 3])
+def test_renewed_replicas_stay_on_different_nodes(count, ticks_apart):
+    world = Fleet()
+    world.apply(service(count=count), ticks=3)
+    for task in reversed(world.open()):
+        world.do(Renew(task.node, task.epoch, task.id, "the cluster's addresses have changed"))
+        world.run(ticks_apart)
+    world.run(25)
+    assert list(world.where().values()) == [1] * count and not any(task.renewal for task in world.open())
 
 
 def test_at_level_5_no_row_has_a_field_that_the_previous_release_lacks():

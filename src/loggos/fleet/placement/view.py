@@ -60,6 +60,8 @@ class ClusterView:
             if not is_pending and task.node not in names:
                 continue  # its node was removed, and the controller is about to end it
             name = f"{task.workload}/{task.revision}/{task.run}/{task.wanted_node if is_pending else 0}"
+            if task.renewal:  # Like a replica of an earlier revision, it must not keep its successor off its node.
+                name += "/renewed"
             avoided = _avoided(tables, specs[task.workload, task.revision], task) if is_pending and task.failed_on else ()
             if is_pending and specs[task.workload, task.revision].volumes:
                 avoided = self._barred(specs[task.workload, task.revision], task, avoided)
