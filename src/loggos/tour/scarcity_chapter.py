@@ -137,8 +137,7 @@ class ScarcityChapter:
         self._event("the overload has ended, and the service answers at once", "green")
 
     def _first_wait(self) -> str:
-        """Return the *verdict*: the first bottleneck that `loggos fleet why` names, with its remedy, or "" if it names none yet.
-        """
+        """Return the *verdict*: the first bottleneck that `loggos fleet why` names, with its remedy, or "" if it names none yet."""
         waits = json.loads(self._loggos("fleet", "why", "site", "--json", codes=(0, 1)))["waits"]
         return f"{waits[0]['what']}; {waits[0]['remedy']}" if waits else ""
 
@@ -188,10 +187,16 @@ class ScarcityChapter:
                 return str(error)
             return ""
 
+        def upload_and_check() -> dict[str, Any] | None:
+            """Upload once more, since the removal of a rejected upload's data can leave the disk just short of full."""
+            if not refusal_of(f"{disk.stored_mib}.mp4"):
+                disk.stored_mib += VIDEO_MIB
+            return self._full_disk()
+
         while not (refusal := refusal_of(f"{disk.stored_mib}.mp4")):
             disk.stored_mib += VIDEO_MIB
         self._event(f"uploads have filled the node's disk of {DISK_MIB} MiB: {refusal}", "red")
-        problem = self._wait(self._full_disk, "the problem disk_full")
+        problem = self._wait(upload_and_check, "the problem disk_full")
         disk.cause = problem["cause"]
         self._event(f"`loggos status`: {problem['what']}. {problem['remedy']}")
         disk.is_serving = self._wait(self._is_served, "a response from the site") and files.cat_file("/videos/0.mp4") == video
@@ -214,8 +219,7 @@ class ScarcityChapter:
         self.screen.event(what, style)
 
     def _wait(self, condition: Callable[[], T | None], what: str) -> T:
-        """Poll until `condition` returns a true value, and return that value. Raises TourError, which names `what`, on a timeout.
-        """
+        """Poll until `condition` returns a true value, and return that value. Raises TourError, which names `what`, on a timeout."""
         if not (found := poll(condition, TOUR_WAIT_S, POLL_S)):
             raise TourError(f"{what} did not occur within {TOUR_WAIT_S:.0f} s")
         return found
