@@ -137,7 +137,8 @@ class ScarcityChapter:
         self._event("the overload has ended, and the service answers at once", "green")
 
     def _first_wait(self) -> str:
-        """Return the *verdict*: the first bottleneck that `loggos fleet why` names, with its remedy, or "" if it names none yet."""
+        """Return the *verdict*: the first bottleneck that `loggos fleet why` names, with its remedy, or "" if it names none yet.
+        """
         waits = json.loads(self._loggos("fleet", "why", "site", "--json", codes=(0, 1)))["waits"]
         return f"{waits[0]['what']}; {waits[0]['remedy']}" if waits else ""
 
@@ -219,7 +220,8 @@ class ScarcityChapter:
         self.screen.event(what, style)
 
     def _wait(self, condition: Callable[[], T | None], what: str) -> T:
-        """Poll until `condition` returns a true value, and return that value. Raises TourError, which names `what`, on a timeout."""
+        """Poll until `condition` returns a true value, and return that value. Raises TourError, which names `what`, on a timeout.
+        """
         if not (found := poll(condition, TOUR_WAIT_S, POLL_S)):
             raise TourError(f"{what} did not occur within {TOUR_WAIT_S:.0f} s")
         return found
