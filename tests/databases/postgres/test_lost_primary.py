@@ -22,6 +22,8 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(1_200), needs_postgres]
 
 COMMITS = 20  # in each phase
 STALLED = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query_start < now() - interval '0.5 s'"
+# The check of the pages has a WAL sender too. If that were stopped while it switches segments, its lock would block every write.
+STANDBY_SENDERS = "SELECT pid FROM pg_stat_replication WHERE application_name LIKE 'replica-%'"
 IDS = "SELECT id FROM public.commits ORDER BY id"
 
 
@@ -51,7 +53,8 @@ def writing(url):
 def destroy(fleet, primary, acknowledged):
     """Kill a primary and delete its volume, after a time in which no WAL has left it. What it acknowledges then is lost."""
     task = next(each for each in fleet.tasks("shop.db") if each["id"] == primary.task)
-    senders = [psutil.Process(int(pid)) for pid in primary.sql("SELECT pid FROM pg_stat_replication").split()]
+    senders = [psutil.Process(int(pid)) for pid in primary.sql(STANDBY_SENDERS).split()]
+    assert senders
     with suspended(senders):
         count = len(acknowledged)
         wait_for(lambda: len(acknowledged) > count + COMMITS or primary.sql(STALLED), "a commit that waits", poll_s=0.3)
