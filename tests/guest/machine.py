@@ -31,7 +31,7 @@ def memory_advice(shm):
     )
 
 
-def kernel_command(network, number, memory_mb, shared):
+def kernel_command(network, number, host, memory_mb, shared):
     """Return the command that boots the file `disk` of the current folder, with the console on standard output."""
     cores = sorted(os.sched_getaffinity(0))
     core = cores[(WORKER + number) % len(cores)]
@@ -39,7 +39,7 @@ def kernel_command(network, number, memory_mb, shared):
         *(*network.switch, "setpriv", "--pdeathsig=KILL"),
         *("taskset", "-c", str(core)),  # each system call switches between two host processes
         *("linux.uml", f"mem={memory_mb}M", "ubd0=disk", "root=/dev/ubda", "rw", "uml_dir=.", f"hostfs={shared}"),
-        *("con=null", "ssl=null", "con0=null,fd:1", f"ADDRESS={SUBNET}.{number}"),
+        *("con=null", "ssl=null", "con0=null,fd:1", f"ADDRESS={host}"),
         f"vec0:transport=tap,ifname=port{number},mac=02:00:00:00:00:{number:02x}",
     ]
 
@@ -100,7 +100,8 @@ class Guest(Shell):
         self._line, theirs = socket.socketpair()
         self._line.settimeout(PATIENCE_S)
         self._responses = self._line.makefile("rb")
-        command = [*kernel_command(self._network, self._number, self._memory_mb, self.shared), f"ssl1=fd:{theirs.fileno()}"]
+        command = kernel_command(self._network, self._number, self.host, self._memory_mb, self.shared)
+        command.append(f"ssl1=fd:{theirs.fileno()}")
         with theirs, (self._folder / "console.log").open("ab") as console:
             streams = {"stdin": subprocess.DEVNULL, "stdout": console, "stderr": console, "pass_fds": [theirs.fileno()]}
             self._process = subprocess.Popen(command, cwd=self._folder, start_new_session=True, **streams)

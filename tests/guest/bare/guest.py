@@ -30,7 +30,7 @@ class BareGuest(BareMachine):
         add_port(site.network, number)
 
     def _command(self):
-        return kernel_command(self._site.network, self._number, MEMORY_MB, self._site.mnt)
+        return kernel_command(self._site.network, self._number, self.host, MEMORY_MB, self._site.mnt)
 
     def _release(self):
         """Wait for the kernel's helper processes, which hold the disk and the network card."""
