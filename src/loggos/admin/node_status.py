@@ -119,8 +119,8 @@ def _own_registration(document: dict[str, Any], kind: str) -> dict[str, Any]:
     return next((each for each in registrations if each.get("kind", "data") == kind), {})
 
 
-def _fleet_service(configured: str, profile: Profile | None, document: dict[str, Any], timeout_s: float) -> dict[str, str]:
-    """Return the address and health of a node's agent, and how its runner enforces limits if the admin port says so."""
+def _fleet_service(configured: str, profile: Profile | None, document: dict[str, Any], timeout_s: float) -> dict[str, Any]:
+    """Return the address and health of a node's agent, with the details that the admin port gives."""
     own = _own_registration(document, "agent")
     fleet = document.get("fleet", {})
     address = own.get("addresses", {}).get("fleet", configured)
@@ -135,7 +135,7 @@ def _fleet_service(configured: str, profile: Profile | None, document: dict[str,
     else:
         probed = _probed(address, configured) if profile else address
         health = OK if probe(probed, profile, HTTP, timeout_s) is None else UNREACHABLE
-    details = {"limits": fleet.get("limits"), "cause": fleet.get("unavailable")}
+    details = {"limits": fleet.get("limits"), "cause": fleet.get("unavailable"), "is_empty": fleet.get("is_empty")}
     return {"address": address, "health": health, **{key: value for key, value in details.items() if value}}
 
 

@@ -49,6 +49,12 @@ class StatusReport(NamedTuple):
         return exit_code(self.nodes) == ExitCode.UNREACHABLE and any(entry["error"] == NO_LEADER for entry in self.nodes)
 
     @property
+    def may_have_workloads(self) -> bool:
+        """Whether a node runs the fleet, and does not say that the fleet is empty. Older nodes never say so."""
+        fleets = [entry["services"]["fleet"] for entry in self.nodes if "fleet" in entry.get("services", {})]
+        return any(not fleet.get("is_empty") for fleet in fleets)
+
+    @property
     def verdict(self) -> int:
         """The command's exit code: UNREACHABLE if no node serves, FAILED if something is down or critical, and otherwise OK.
 

@@ -222,7 +222,7 @@ def status(
         print(json.dumps({"nodes": nodes, **problems, "public_hosts": public}))
     else:
         doubts = list(node_doubts(nodes))
-        if not only and any("fleet" in each.get("services", {}) for each in nodes):
+        if not only and report.may_have_workloads:  # Reading the fleet adds a fifth to the command's time.
             from loggos.cli.status_applications import read_fleet, show_applications
 
             fleet = read_fleet(nodes, cluster.profile, with_doubts=not listed.problems)

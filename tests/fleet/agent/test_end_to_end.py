@@ -96,6 +96,18 @@ def test_status_shows_each_agent_and_how_its_runner_enforces_limits(fleet):
     assert {agent["limits"] for agent in found} <= {"cgroup v2", "cgroup v1", "polling"}
 
 
+def test_status_reads_the_fleet_only_if_it_has_a_workload(tmp_path):
+    def status():
+        command = [sys.executable, "-X", "importtime", "-m", "loggos", "status"]
+        return subprocess.run(command, capture_output=True, text=True, env=fleet.environment, timeout=DEADLINE_S)
+
+    with up(tmp_path) as (_, _, fleet):
+        empty = status()
+        assert "serves" in empty.stdout and "loggos.client.fleet" not in empty.stderr
+        fleet.apply(service("deaf", *SLEEP, ready="/"))
+        wait_for(lambda: "deaf" in status().stdout, "a doubt about the service")
+
+
 def test_a_restart_of_the_node_changes_no_pid_and_an_adopted_task_can_be_stopped(tmp_path):
     """Stopping a task that was adopted after a restart ends it (nomad#5593)."""
     with up(tmp_path, "--restart") as (process, node, fleet):

@@ -68,15 +68,18 @@ class FleetNodeService(ChildService):
         return "" if cast(FleetStateMachine, self.machine).is_live(node, registration.epoch) else "its runner"
 
     def status(self) -> dict[str, Any]:
-        """Return what keeps the node from running tasks, or else how its runner enforces limits."""
+        """Return what keeps the node from running tasks, or else how its runner enforces limits, and if the fleet is empty."""
         config = self.context.config
         if self.NAME not in config.services:
             return {}
-        row = cast(FleetStateMachine, self.machine).nodes.get(config.id)
+        machine = cast(FleetStateMachine, self.machine)
+        row = machine.nodes.get(config.id)
         waits_for = self._waits_for()
         status: dict[str, Any] = {"waits_for": waits_for} if waits_for or row is None else {"limits": row.offer.limits}
         if row is not None and row.is_unavailable and (row.is_live or row.awaits_runner):
             status |= {"unavailable": row.why_closed, "lacks_runner": row.condition.lacks_runner}
+        if not machine.workloads and not machine.applications:
+            status["is_empty"] = True
         return {"fleet": status}
 
     async def stop(self) -> None:
