@@ -7,8 +7,6 @@ release's example, and take turns. It needs a package index, PostgreSQL, Redis a
 from __future__ import annotations
 
 import argparse
-import json
-import os
 import signal
 import subprocess
 import sys
@@ -19,22 +17,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from statistics import median
-from typing import Any, Final
+from typing import Final
 
 import httpx
 import psutil
 
 from loggos.bench import report, workspace
 from loggos.bench.against_releases import LAST_RELEASE, ROOT, unpack
-from loggos.bench.installation import install
+from loggos.bench.local_site import LocalSite, local_site
 
-HOLDER: Final = """
-import json, sys
-from loggos.testing import start_cluster
-with start_cluster(3, secure=True, fleet=True) as cluster:
-    print(json.dumps([cluster.hosts, cluster.profile, cluster.nodes]), flush=True)
-    sys.stdin.read()
-"""
+EXAMPLE: Final = "notes"  # the application's name, and its folder
 PHASES: Final = ("upload", "build", "release command", "start of a replica", "trials and replacement", "total")
 THIS: Final = "this checkout"
 SETTLE_S: Final = 20
@@ -44,18 +36,11 @@ Samples = dict[tuple[str, str], list[float]]  # by row and column
 
 
 class Site:
-    """The example on a cluster that runs the code in `source`."""
+    """The example in `folder`, and the cluster that runs it."""
 
-    def __init__(self, folder: Path, environment: dict[str, str], holder: subprocess.Popen[str]) -> None:
-        hosts, profile, self._nodes = json.loads(holder.stdout.readline() if holder.stdout else "")
+    def __init__(self, folder: Path, cluster: LocalSite) -> None:
         self._folder = folder
-        self._holder = psutil.Process(holder.pid)
-        self._environment = environment | {"LOGGOS_CLUSTER": hosts, "LOGGOS_PROFILE": profile}
-
-    def loggos(self, *words: str) -> Any:
-        """Run a command in the example's folder, and return its JSON."""
-        command = [sys.executable, "-m", "loggos", *words, "--json"]
-        return json.loads(subprocess.check_output(command, cwd=self._folder, env=self._environment))
+        self._cluster = cluster
 
     def replace(self, name: str, old: str, new: str) -> None:
         """Edit one of the example's files."""
@@ -64,38 +49,33 @@ class Site:
 
     def deploy(self) -> None:
         """Make the first release."""
-        self.replace("fleet.toml", "http://localhost:8000", self._nodes[0]["proxy"])
+        self.replace("fleet.toml", "http://localhost:8000", self._cluster.nodes[0]["proxy"])
         for name in "SECRET_KEY", "REDIS_PASSWORD":
-            self.loggos("secret", "set", name, "--generate", "--app", "notes")
-        self.loggos("fleet", "apply")
+            self._cluster.loggos("secret", "set", name, "--generate", "--app", EXAMPLE)
+        self._cluster.loggos("fleet", "apply", EXAMPLE)
 
     def release(self) -> dict[str, float]:
         """Change one line, and return the seconds of each phase until both replicas serve it."""
         mark = f"change-{time.time_ns()}"
         self.replace("notes/templates/base.html", "<h1>", f"<h1>{mark} ")
         began_ms = time.time() * 1000
-        outcome = self.loggos("fleet", "apply")["outcome"]
-        urls = [f"{node['proxy']}/login" for node in self._nodes]
+        outcome = self._cluster.loggos("fleet", "apply", EXAMPLE)["outcome"]
+        urls = [f"{node['proxy']}/login" for node in self._cluster.nodes]
         pages = [httpx.get(url, headers={"Host": "notes.localhost"}, trust_env=False) for url in urls]
         if not all(mark in page.text for page in pages):
             raise RuntimeError("a release was done, but its change is not served")
-        (command,) = (each for each in self.loggos("fleet", "show", "notes.release")["tasks"] if each["run"] == outcome["run"])
-        web = self.loggos("fleet", "show", "notes.web")["tasks"]
+        commands = self._cluster.loggos("fleet", "show", "notes.release")["tasks"]
+        (command,) = (each for each in commands if each["run"] == outcome["run"])
+        web = self._cluster.loggos("fleet", "show", "notes.web")["tasks"]
         first = next(each for each in web if each["revision"] == outcome["revisions"]["notes.web"])
         times = [began_ms, outcome["wall_ms"], command["started_wall_ms"], first["created_wall_ms"], first["started_wall_ms"]]
         spans = [*zip(times, [*times[1:], outcome["ended_wall_ms"]], strict=True), (began_ms, outcome["ended_wall_ms"])]
         return {phase: (end - start) / 1000 for phase, (start, end) in zip(PHASES, spans, strict=True)}
 
-    def processes(self) -> set[psutil.Process]:
-        """Return the cluster's processes, including its tasks."""
-        home = str(Path(self._nodes[0]["data"]).parent)  # A runner leaves its parent, and names its directory.
-        roots = [each for each in psutil.process_iter(["cmdline"]) if home in " ".join(each.info["cmdline"] or ())]
-        return {each for root in (self._holder, *roots) for each in (root, *root.children(recursive=True))}
-
     def use(self) -> dict[int, tuple[float, int]]:
         """Return the CPU seconds and the proportional memory of each process."""
         use = {}
-        for process in self.processes():
+        for process in self._cluster.processes():
             with suppress(psutil.Error):
                 use[process.pid] = sum(process.cpu_times()[:4]), process.memory_full_info().pss
         return use
@@ -103,16 +83,13 @@ class Site:
 
 @contextmanager
 def running_site(source: Path, directory: Path) -> Iterator[Site]:
-    """Start three nodes, beside a copy of the released example."""
-    directory.mkdir()
-    archive = subprocess.check_output(["git", "archive", f"{LAST_RELEASE}:examples/notes"], cwd=ROOT)
-    subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("LOGGOS_")}
-    environment["PYTHONPATH"] = str(source)  # for the commands
-    python = install(source, directory.with_name(f"{directory.name}-venv"))
-    pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    with subprocess.Popen([python, "-c", HOLDER], env=environment, **pipes) as holder:
-        yield Site(directory, environment, holder)
+    """Start three nodes with the code in `source`, beside a copy of the released example."""
+    folder = directory / EXAMPLE
+    folder.mkdir(parents=True)
+    archive = subprocess.check_output(["git", "archive", f"{LAST_RELEASE}:examples/{EXAMPLE}"], cwd=ROOT)
+    subprocess.run(["tar", "-x"], cwd=folder, input=archive, check=True)
+    with local_site(directory, source=source) as cluster:
+        yield Site(folder, cluster)
 
 
 def measure_idle(sites: dict[str, Site], label: str, seconds: float, samples: Samples) -> None:
@@ -164,7 +141,7 @@ def main() -> int:
     idle: Samples = defaultdict(list)
     with workspace.directory(given.data, result) as home, ExitStack() as stack:
         sources = {LAST_RELEASE: unpack(LAST_RELEASE, home / "released"), THIS: unpack("HEAD", home / "this")}
-        sites = {column: stack.enter_context(running_site(each, each.with_name("notes"))) for column, each in sources.items()}
+        sites = {column: stack.enter_context(running_site(each, each.with_name("site"))) for column, each in sources.items()}
         measure(sites, given, times, idle)
     ratio = median(times["total", THIS]) / median(times["total", LAST_RELEASE])
     result.facts["method"] = "the phases are read from the cluster's rows; each replica's trial lasts 10 s on both sides"

@@ -107,14 +107,18 @@ class LocalSite:
         (self._directory / application / "fleet.toml").write_text(f'[application]\nname = "{application}"\n{tables}')
         self.loggos("fleet", "apply", application)
 
-    def roles(self) -> dict[psutil.Process, str]:
-        """Return the role of each process of Loggos itself in this cluster."""
+    def processes(self) -> set[psutil.Process]:
+        """Return the cluster's processes, including its tasks."""
         # A runner detaches from its parent, so it is no descendant of `loggos up`. It is found by the directory in its command
         # line.
         home = str(self._directory)
         roots = [member for member in psutil.process_iter(["cmdline"]) if home in " ".join(member.info["cmdline"] or ())]
+        return {member for root in (self._up, *roots) for member in _with_descendants(root)}
+
+    def roles(self) -> dict[psutil.Process, str]:
+        """Return the role of each process of Loggos itself in this cluster."""
         roles = {}
-        for process in {member for root in (self._up, *roots) for member in _with_descendants(root)}:
+        for process in self.processes():
             with suppress(psutil.Error):
                 if role := role_of(process):
                     roles[process] = role
