@@ -68,7 +68,7 @@ class FleetNodeService(ChildService):
         return "" if cast(FleetStateMachine, self.machine).is_live(node, registration.epoch) else "its runner"
 
     def status(self) -> dict[str, Any]:
-        """Return what keeps the node from running tasks, or else how its runner enforces limits, and if the fleet is empty."""
+        """Return whether the fleet is empty, and what keeps the node from running tasks or how its runner enforces limits."""
         config = self.context.config
         if self.NAME not in config.services:
             return {}
