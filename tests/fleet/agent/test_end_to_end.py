@@ -105,6 +105,7 @@ def test_status_reads_the_fleet_only_if_it_has_a_workload(tmp_path):
         empty = status()
         assert "serves" in empty.stdout and "loggos.client.fleet" not in empty.stderr
         fleet.apply(service("deaf", *SLEEP, ready="/"))
+        assert "loggos.client.fleet" in status().stderr
         wait_for(lambda: "deaf" in status().stdout, "a doubt about the service")
 
 
