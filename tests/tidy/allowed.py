@@ -18,12 +18,20 @@ ERROR_TEXTS: dict[str, str] = {
     "src/loggos/analytics/sql/session.py": "DuckDB's",
     "src/loggos/backups/stores/store_s3.py": "OpenSSL's",
     "src/loggos/backups/stores/store_sftp.py": "an SFTP server's",
+    "src/loggos/client/connection/session.py": "kazoo's",
+    "src/loggos/client/files/errors.py": "Hadoop's, which WebHDFS gives no code",
+    "src/loggos/client/fleet/api.py": "the C library's",
     "src/loggos/client/resolver/target.py": "any: it looks for the user's own address, so as not to name it twice",
+    "src/loggos/databases/api/activity.py": "PostgreSQL's",
     "src/loggos/databases/postgres/recovery.py": "PostgreSQL's",
     "src/loggos/databases/postgres/rotation.py": "PostgreSQL's and Patroni's",
+    "src/loggos/databases/redis/status.py": "Redis's",
+    "src/loggos/host/secure_network.py": "OpenSSL's",
+    "src/loggos/lib/ssh_process.py": "OpenSSH's",
     "src/loggos/planner/advise/requirements.py": "msgspec's",
     "src/loggos/planner/observe/jsonfile.py": "msgspec's",
     "src/loggos/protocols/api/released_errors.py": "that of released nodes, agents and runners",
+    "src/loggos/tour/scarcity_checks.py": "ours: the tour checks what an owner reads, as a test does",
 }
 
 # Supervision, and code that is not ours (user mappers, third-party decoders): nowhere else.

@@ -156,16 +156,24 @@ def calls_by_name(file: Source) -> Iterator[str]:
 
 
 def tests_of_error_text(file: Source, allowed: Collection[str] = ()) -> Iterator[str]:
-    """Find `text in str(error)` and `str(error).startswith(text)`: a better wording of the error would change the decision."""
+    """Find searches in `str(error)`, and for literal text in a `reason` or the like: a better wording would change the result."""
     for node in file.nodes if file.path not in allowed else ():
         match node:
-            case ast.Compare(ops=[ast.In() | ast.NotIn() | ast.Eq()], comparators=[text]):
+            case ast.Compare(left=sought, ops=[ast.In() | ast.NotIn()], comparators=[text]):
                 pass
-            case ast.Attribute(value=text, attr="startswith" | "endswith"):
+            case ast.Compare(left=text, ops=[ast.Eq() | ast.NotEq()], comparators=[ast.Constant(str(words)) as sought]) if (
+                " " in words
+            ):
+                pass
+            case ast.Call(func=ast.Attribute(value=text, attr="startswith" | "endswith"), args=[sought]):
+                pass
+            case ast.Call(func=ast.Attribute(value=ast.Name("re"), attr="search" | "match"), args=[sought, text]):
                 pass
             case _:
                 continue
-        if ast.unparse(text).startswith("str(error)"):
+        is_literal = isinstance(sought, ast.Constant | ast.JoinedStr)
+        is_explanation = re.search(r"(problem|reason|detail|failure|cause|health)(\.\w+\(.*\))?$", ast.unparse(text))
+        if ast.unparse(text).startswith("str(error)") or (is_literal and is_explanation):
             yield f"{file.path}:{node.lineno}: decides by the text of an error; use its code or its type"
 
 

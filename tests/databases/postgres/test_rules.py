@@ -279,6 +279,6 @@ def test_the_holder_of_the_lock_gets_no_connection_before_its_promotion(role, pa
     async def check():
         async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
             port = server.sockets[0].getsockname()[1]
-            return await NetworkProbe("127.0.0.1").problem(port, parse_check(database().primary, timeout_s=60))
+            return await NetworkProbe("127.0.0.1").failure(port, parse_check(database().primary, timeout_s=60))
 
-    assert (asyncio.run(check()) == "") == passes
+    assert (asyncio.run(check()) is None) == passes

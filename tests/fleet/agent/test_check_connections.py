@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 import uvloop
 
+from loggos.fleet.agent.check_failures import FailureKind
 from loggos.fleet.agent.probes import Check, NetworkProbe
 from loggos.lib.tls_sessions import resuming_context
 from loggos.security.certificates import issue_derived_certificate
@@ -57,9 +58,9 @@ def check_thrice(server, check, tls=None, run=asyncio.run):
     async def scenario():
         probe = NetworkProbe("127.0.0.1")
         async with server.running(tls) as port:
-            return [await probe.problem(port, check) for _ in range(3)]
+            return [await probe.failure(port, check) for _ in range(3)]
 
-    assert run(scenario()) == ["", "", ""]
+    assert run(scenario()) == [None, None, None]
 
 
 @pytest.mark.parametrize(
@@ -82,10 +83,10 @@ def test_a_kept_connection_hides_neither_a_restart_nor_an_end():
     async def scenario():
         probe = NetworkProbe("127.0.0.1")
         async with Server().running() as port:
-            assert await probe.problem(port, KEPT) == ""
+            assert await probe.failure(port, KEPT) is None
         async with Server(PERSISTENT.replace(b"200", b"503")).running(port=port):
-            assert await probe.problem(port, KEPT) == "GET /ready returned 503"
-        assert (await probe.problem(port, KEPT)).startswith("nothing listens")
+            assert (await probe.failure(port, KEPT)).status == 503
+        assert (await probe.failure(port, KEPT)).kind is FailureKind.NOT_LISTENING
 
     asyncio.run(scenario())
 

@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from loggos.fleet.agent.check_failures import text_of
 from loggos.fleet.agent.probes import Check, NetworkProbe, checks_of
 from loggos.fleet.agent.tally import Tally
 from loggos.fleet.managed.names import PROXY
@@ -64,9 +65,9 @@ def test_redirects_hide_no_error(path, expects, problem):
     async def check():
         async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
             port = server.sockets[0].getsockname()[1]
-            return await NetworkProbe("127.0.0.1").problem(port, Check(path, "a.localhost", "http", expects, 60))
+            return await NetworkProbe("127.0.0.1").failure(port, Check(path, "a.localhost", "http", expects, 60))
 
-    assert asyncio.run(check()) == problem
+    assert text_of(asyncio.run(check())) == problem
 
 
 @pytest.mark.parametrize(

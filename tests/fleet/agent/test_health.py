@@ -12,9 +12,9 @@ from loggos.fleet.agent.probes import Check, Checks
 from loggos.fleet.agent.tally import load_of
 from loggos.protocols.service_watch import Outcomes
 from loggos.sim.environment.hosts import SimEnvironment
+from tests.fleet.agent.failures import TIMEOUT, bad_status
 from tests.fleet.machine.world import World, service
 
-TIMEOUT = "it did not answer within 2 s"
 PROBES = 20
 READY = Check("/")
 LIVE = Check("/", timeout_s=5)
@@ -41,27 +41,27 @@ def now_s():
 
 
 @pytest.mark.parametrize(
-    ("problem", "counts", "failed_probes"),
+    ("failure", "counts", "failed_probes"),
     [
         pytest.param(TIMEOUT, lambda probes: Outcomes(10 * probes), None, id="busy"),
         pytest.param(TIMEOUT, lambda probes: Outcomes(1_000), FAILURES_MAX, id="hung"),
         pytest.param(TIMEOUT, lambda probes: Outcomes(min(probes, 5)), 5 + FAILURES_MAX, id="busy, and then hung"),
         pytest.param(TIMEOUT, lambda probes: Outcomes(probes, 2 * probes), FAILURES_MAX, id="failing"),
         pytest.param(TIMEOUT, lambda probes: Outcomes(0, probes, waiting_ms=5), FAILURES_MAX, id="failing under traffic"),
-        pytest.param("GET / returned 503", lambda probes: Outcomes(10 * probes), FAILURES_MAX, id="refusing"),
+        pytest.param(bad_status(503), lambda probes: Outcomes(10 * probes), FAILURES_MAX, id="refusing"),
     ],
 )
-def test_only_a_timeout_is_excused_and_only_while_requests_succeed(problem, counts, failed_probes):
+def test_only_a_timeout_is_excused_and_only_while_requests_succeed(failure, counts, failed_probes):
     probes = []
     changes = []
 
     async def probe(port, check):
         if check == READY:
             probes.append(port)
-        return problem
+        return failure
 
     async def follow():
-        health = HealthCheck(SimpleNamespace(problem=probe), {"": 80}, lambda: changes.append(len(probes)), True, "")
+        health = HealthCheck(SimpleNamespace(failure=probe), {"": 80}, lambda: changes.append(len(probes)), True, "")
         load = load_with(lambda: counts(len(probes)))
         await asyncio.wait_for(health.follow_readiness(Checks(ready=READY), load), 2 * PROBES)
 
@@ -98,7 +98,7 @@ class Replica:
             waiting_ms=round(1000 * max((age_s for age_s, wait_s, _ in waits_s if age_s < wait_s), default=0)),
         )
 
-    async def problem(self, port, check):
+    async def failure(self, port, check):
         at_s = now_s() - self.began_s
         done_s = max((done_s for began_s, done_s in self._requests if began_s <= at_s), default=0)
         wait_s = max(done_s - at_s, 0) if at_s < self._hangs_s else inf
@@ -108,7 +108,7 @@ class Replica:
             await asyncio.sleep(min(wait_s, check.timeout_s))
         finally:
             self.open_checks -= 1
-        return TIMEOUT if wait_s > check.timeout_s else ""
+        return TIMEOUT if wait_s > check.timeout_s else None
 
     def verdicts(self, for_s, **fields):
         """Return when it first counts as unready and as hung, or `inf` for never."""
@@ -188,12 +188,12 @@ class Database:
         self.failing = set() if is_primary else {"/primary"}
         self.is_hung = False
 
-    async def problem(self, port, check):
+    async def failure(self, port, check):
         self.times_s[check.target].append(now_s())
         if self.is_hung:
             await asyncio.sleep(check.timeout_s)
             return TIMEOUT
-        return f"GET {check.target} returned 503" if check.target in self.failing else ""
+        return bad_status(503, check.target) if check.target in self.failing else None
 
     def after(self, change):
         """Return the checks of a calm minute, and the delays of those in the ten seconds after a change."""

@@ -7,6 +7,7 @@ import pytest
 
 from loggos.app.services.registry import sections
 from loggos.base.errors import ConfigError
+from loggos.fleet.agent.check_failures import CheckFailure, FailureKind
 from loggos.fleet.agent.config import FleetConfig
 from loggos.fleet.agent.offer import Capacity, disk_shortage, machine_capacity, node_offer, own_membership
 from loggos.fleet.agent.probes import Check, NetworkProbe
@@ -96,17 +97,17 @@ def test_a_task_that_flaps_is_reported_at_a_bounded_rate():
 
 
 @pytest.mark.parametrize(
-    ("response", "problem"),
+    ("response", "failure"),
     [
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", ""),
-        (b"HTTP/1.0 302 Found\r\n\r\n", ""),
-        (b"HTTP/1.1 503 Busy\r\n\r\n", "GET /up returned 503"),
-        (b"\x1b[31m" * 100_000, "GET /up got no HTTP response"),
-        (b"", "GET /up got no HTTP response"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", None),
+        (b"HTTP/1.0 302 Found\r\n\r\n", None),
+        (b"HTTP/1.1 503 Busy\r\n\r\n", CheckFailure(FailureKind.BAD_STATUS, "GET /up returned 503", 503)),
+        (b"\x1b[31m" * 100_000, CheckFailure(FailureKind.NOT_HTTP, "GET /up got no HTTP response")),
+        (b"", CheckFailure(FailureKind.NOT_HTTP, "GET /up got no HTTP response")),
     ],
     ids=["ok", "redirect", "error", "garbage", "closed"],
 )
-def test_an_http_check_names_the_problem(response, problem):
+def test_an_http_check_names_the_problem(response, failure):
     async def respond(reader, writer):
         await reader.readuntil(b"\r\n\r\n")
         writer.write(response)
@@ -114,6 +115,15 @@ def test_an_http_check_names_the_problem(response, problem):
 
     async def check():
         async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
-            return await NetworkProbe("127.0.0.1").problem(server.sockets[0].getsockname()[1], Check("/up"))
+            return await NetworkProbe("127.0.0.1").failure(server.sockets[0].getsockname()[1], Check("/up"))
 
-    assert asyncio.run(check()) == problem
+    assert asyncio.run(check()) == failure
+
+
+def test_the_words_of_a_path_do_not_change_the_kind_of_a_failure():
+    class Broken(NetworkProbe):
+        async def _fetch(self, port, check, method):
+            return b"HTTP/1.1 500 Error\r\n\r\n"
+
+    failure = asyncio.run(Broken("127.0.0.1").failure(1, Check("/it did not answer in time")))
+    assert failure.is_refusal and not failure.is_timeout

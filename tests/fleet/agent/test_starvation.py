@@ -24,6 +24,7 @@ from loggos.lib.starvation import STRETCH_MAX
 from loggos.lib.task_clock import task_timeout
 from loggos.protocols.service_watch import Outcomes
 from loggos.sim.environment.hosts import SimEnvironment
+from tests.fleet.agent.failures import TIMEOUT, bad_status
 from tests.fleet.agent.test_health import LIVE, READY, load_with, now_s
 from tests.fleet.controller.test_trials import STRICT, updating
 from tests.fleet.machine.world import World, service
@@ -46,13 +47,13 @@ def verdicts_s(share, answer_s, failing_s=0):
     async def follow():
         began_s = now_s() + 3
 
-        async def problem(port, check):
+        async def failure(port, check):
             try:
                 async with task_timeout(check.timeout_s, check.clock):
                     await asyncio.sleep(answer_s if now_s() > began_s else 0)
             except TimeoutError:
-                return "it did not answer in time"
-            return "GET / returned 503" if 0 < now_s() - began_s < failing_s else ""
+                return TIMEOUT
+            return bad_status(503) if 0 < now_s() - began_s < failing_s else None
 
         def note():
             for index, is_bad in enumerate((not health.is_ready, health.hang)):
@@ -60,7 +61,7 @@ def verdicts_s(share, answer_s, failing_s=0):
                     times_s[index] = min(times_s[index], now_s() - began_s)
 
         watch = watch_with(share)
-        health = HealthCheck(SimpleNamespace(problem=problem), {"": 80}, note, True, "", watch.clock)
+        health = HealthCheck(SimpleNamespace(failure=failure), {"": 80}, note, True, "", watch.clock)
         readiness = health.follow_readiness(Checks(ready=READY), load_with(Outcomes))
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(asyncio.gather(readiness, health.follow_liveness(LIVE, 60, load_with(Outcomes))), 180)
@@ -113,10 +114,10 @@ def verdict_of_trial(share, bad, bad_s):
             world.control()
             return outcome
 
-        async def problem(port, check):
-            return ""
+        async def failure(port, check):
+            return None
 
-        probe = SimpleNamespace(problem=problem)
+        probe = SimpleNamespace(failure=failure)
         watch = watch_with(share)
         env = SimpleNamespace(clock=SimpleNamespace(monotonic=now_s))
         context = SimpleNamespace(machine=world.machine, epoch=task.epoch, env=env, ask=ask, propose=propose)

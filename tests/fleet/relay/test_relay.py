@@ -9,11 +9,13 @@ from contextlib import AsyncExitStack
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.agent.probes import UNSTEADY, Check, NetworkProbe, parse_check
+from loggos.fleet.agent.check_failures import UNSTEADY
+from loggos.fleet.agent.probes import Check, NetworkProbe, parse_check
 from loggos.fleet.managed.postgres.service import POSTGRES
 from loggos.fleet.relay.service import CALM_CHECK_S, CHECK_S, TIMEOUTS_MAX, UNANSWERED_MAX, URGENT_CHECK_S, Service
 from loggos.fleet.relay.targets import Rank, Target
 from loggos.host.loop import new_loop
+from tests.fleet.agent.failures import NOT_LISTENING, TIMEOUT
 
 
 class Rig(AsyncExitStack):
@@ -30,7 +32,7 @@ class Rig(AsyncExitStack):
         self.callback(task.cancel)
         return task
 
-    async def problem(self, port, check):
+    async def failure(self, port, check):
         verdict = await self.verdicts[port].get()
         self.verdicts[port].task_done()
         return verdict
@@ -115,15 +117,15 @@ def test_a_silent_primary_keeps_its_connections_until_it_has_a_successor_or_stay
     async def scenario(rig):
         one, two = [await rig.replica(task, primary="/primary") for task in (1, 2)]
         rig.service.update([one, two])
-        await rig.answer(one, "")
+        await rig.answer(one, None)
         kept, deposed = [await rig.connect(one) for _ in range(2)]
-        await rig.answer(one, "it did not answer")
+        await rig.answer(one, NOT_LISTENING)
         await assert_echoes(*kept)
-        await rig.answer(two, "")
+        await rig.answer(two, None)
         await assert_reset(*deposed)
         last = await rig.connect(two)
         for _ in range(UNANSWERED_MAX):
-            await rig.answer(two, "it did not answer")
+            await rig.answer(two, NOT_LISTENING)
         await assert_reset(*last)
 
     run(scenario)
@@ -131,8 +133,6 @@ def test_a_silent_primary_keeps_its_connections_until_it_has_a_successor_or_stay
 
 @pytest.mark.slow
 def test_a_slow_primary_without_a_successor_keeps_its_connections_for_a_bounded_time():
-    timeout = "127.0.0.1:1 did not answer within 5 s"
-
     async def scenario(rig):
         one, two = [await rig.replica(task, primary="/primary") for task in (1, 2)]
         rig.service.update([one, two])
@@ -140,15 +140,15 @@ def test_a_slow_primary_without_a_successor_keeps_its_connections_for_a_bounded_
         async def time_out(target, checks):
             for _ in range(checks):
                 rig.service._check_all()
-                await rig.answer(target, timeout)
+                await rig.answer(target, TIMEOUT)
 
-        await rig.answer(one, "")
+        await rig.answer(one, None)
         kept, deposed = [await rig.connect(one) for _ in range(2)]
         await time_out(one, UNANSWERED_MAX)
-        await rig.answer(one, "")
+        await rig.answer(one, None)
         await assert_echoes(*kept)
         await time_out(one, UNANSWERED_MAX)
-        await rig.answer(two, "")
+        await rig.answer(two, None)
         await assert_reset(*deposed)
         last = await rig.connect(two)
         await time_out(two, TIMEOUTS_MAX)
@@ -163,7 +163,7 @@ def test_a_standby_is_checked_often_while_the_primary_is_silent():
     async def scenario(rig):
         one, two = [await rig.replica(task, primary="/primary") for task in (1, 2)]
         rig.service.update([one, two])
-        for verdict, is_urgent in ("", False), ("it did not answer", True), ("", False):
+        for verdict, is_urgent in (None, False), (NOT_LISTENING, True), (None, False):
             rig.service._check_all()
             await rig.answer(one, verdict)
             assert (rig.service.standby_interval_s == URGENT_CHECK_S) == is_urgent
@@ -176,14 +176,14 @@ def test_the_primary_is_checked_rarely_only_while_it_passes_and_no_connection_co
         one, two = [await rig.replica(task, primary="/primary") for task in (1, 2)]
         rig.service.update([one, two])
         assert rig.service.primary_interval_s == CHECK_S
-        await rig.answer(one, "")
+        await rig.answer(one, None)
         assert rig.service.primary_interval_s == CALM_CHECK_S
         await rig.connect(one)
         assert rig.service.primary_interval_s == CHECK_S
         rig.service.update([one])
         assert rig.service.primary_interval_s == CALM_CHECK_S
         rig.service._check_all()
-        await rig.answer(one, "it did not answer")
+        await rig.answer(one, NOT_LISTENING)
         assert rig.service.primary_interval_s == CHECK_S
 
     run(scenario)
@@ -196,12 +196,12 @@ def test_only_a_primary_that_passes_and_is_not_stopping_has_a_lease():
         grant = lambda task, lease_s: leases.append((task, bool(lease_s)))
         one, two = [await rig.replica(task, primary="/primary") for task in (1, 2)]
         rig.service.update([one, two], grant)
-        await rig.answer(one, "")
+        await rig.answer(one, None)
         assert rig.service.primary_interval_s == CHECK_S
         rig.service.update([replace(one, rank=Rank.DRAINING), two], grant)
         rig.service.update([one, two], grant)
-        await rig.answer(one, "it did not answer")
-        await rig.answer(two, "")
+        await rig.answer(one, NOT_LISTENING)
+        await rig.answer(two, None)
         assert leases == [(0, False), (1, True), (1, False), (1, True), (1, False), (2, True)]
 
     run(scenario)
@@ -227,7 +227,7 @@ def test_postgres_is_steady_only_while_it_runs_and_no_stop_is_near(news):
             return b"HTTP/1.0 200 OK\r\n\r\n" + json.dumps({"state": "running", "role": "primary"} | news).encode()
 
     check = Check("/primary", port="api", steady_pattern=POSTGRES.steady_pattern)
-    assert asyncio.run(Patroni("127.0.0.1").problem(1, check)) == (UNSTEADY if news else "")
+    assert asyncio.run(Patroni("127.0.0.1").failure(1, check)) == (UNSTEADY if news else None)
 
 
 def test_a_check_of_a_silent_port_takes_one_timeout_and_the_next_tries_tls():
@@ -239,5 +239,5 @@ def test_a_check_of_a_silent_port_takes_one_timeout_and_the_next_tries_tls():
     attempts = []
     probe = Silent("127.0.0.1")
     for _ in range(3):
-        assert "did not answer" in asyncio.run(probe.problem(1, parse_check("api:/primary", "", "", 5)))
+        assert asyncio.run(probe.failure(1, parse_check("api:/primary", "", "", 5))).is_timeout
     assert attempts == [False, True, False]

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Final, Literal
 
+from loggos.fleet.agent.check_failures import CheckFailure
 from loggos.fleet.agent.probes import Check
 from loggos.fleet.runner.interface import (
     Ending,
@@ -22,6 +23,7 @@ from loggos.fleet.runner.interface import (
     VolumeUsage,
 )
 from loggos.sim.environment.hosts import SimHost
+from tests.fleet.agent.failures import NOT_LISTENING, TIMEOUT, bad_status
 
 CALL_TIMEOUT_S: Final = 8.0
 LATENCY_S: Final = (0.0002, 0.003)
@@ -138,17 +140,17 @@ class FakeRunner:
     async def volumes(self) -> Sequence[VolumeUsage]:
         return []
 
-    async def problem(self, port: int, check: Check) -> str:
+    async def failure(self, port: int, check: Check) -> CheckFailure | None:
         if (process := self.serving(port)) is None:
-            return "nothing listens"
+            return NOT_LISTENING
         deadline_s = self._env.loop.time() + check.timeout_s
         while process.is_hung:
             if self._env.loop.time() >= deadline_s:
-                return f"it did not answer within {check.timeout_s:g} s"
+                return TIMEOUT
             await asyncio.sleep(0.5)
         if process.is_unready and check.expects == "success":
-            return f"GET {check.target} returned 503"
-        return "GET / returned 500" if process.program == RETURN_500 and check.expects == "page" else ""
+            return bad_status(503, check.target)
+        return bad_status(500) if process.program == RETURN_500 and check.expects == "page" else None
 
     async def _call(self, effect: Callable[[], None]) -> RunnerStatus:
         """A call takes effect even if its caller has died or given up meanwhile."""

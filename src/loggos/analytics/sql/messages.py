@@ -53,6 +53,11 @@ def explain(error: str, statement: str, tables: Columns, known: Callable[[], Seq
     return f"line {line[1]}: {message}" if line and "\n" in statement else message
 
 
+def is_unknown_column(error: str) -> bool:
+    """Return whether DuckDB's `error` says that a column does not exist."""
+    return _UNKNOWN_COLUMN.search(error) is not None
+
+
 def _column_advice(column: str, error: str, tables: Columns) -> str:
     candidates = re.findall(r'"(.+?)"', error.partition("Candidate bindings")[2].partition("\n")[0])
     candidates += [name for names in tables.values() for name in names if name != column]

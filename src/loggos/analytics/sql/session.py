@@ -21,7 +21,7 @@ from loggos.analytics.sql.binary_json import binary_json_warning
 from loggos.analytics.sql.digits import MACROS
 from loggos.analytics.sql.file_views import FileViews
 from loggos.analytics.sql.files import ClusterFiles
-from loggos.analytics.sql.messages import explain, unknown_table
+from loggos.analytics.sql.messages import explain, is_unknown_column, unknown_table
 from loggos.analytics.sql.misfits import MISFIT, Misfits
 from loggos.analytics.sql.origins import WARN, Context, Origin
 from loggos.analytics.sql.preparation import Preparation
@@ -246,7 +246,7 @@ class SqlSession:
             return SqlError("cannot tell which of the cluster's tables a view reads: create it with a unique name, and use that")
         self._columns |= {view.origin.table: view.columns for view in self._views}
         message = explain(str(error), statement, {table: self._columns.get(table, []) for table in tables}, self.tables)
-        for view in self._views if "there is no column" in message else ():
+        for view in self._views if is_unknown_column(str(error)) else ():
             if view.inference.first_unreadable:
                 message += f" ({view.origin.table} has an unreadable record at {view.inference.first_unreadable})"
         return SqlError(message)

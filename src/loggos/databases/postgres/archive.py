@@ -32,7 +32,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from loggos.databases.postgres.archive_client import ATTEMPTS, READ_TIMEOUT_S, ArchiveClient, S3Error
-from loggos.databases.postgres.programs import DatabaseError
+from loggos.databases.postgres.programs import DatabaseError, UnavailableError
 from loggos.databases.postgres.wal import SEGMENT_BYTES, reaches, replay_path, wal_keys
 from loggos.fleet.managed.postgres.rules import ARCHIVE_TIMEOUT_S
 
@@ -337,7 +337,7 @@ class Archive:
             with closing(self.connect()) as client:
                 yield client
         except S3Error as error:
-            raise DatabaseError(f"the archive /{self.bucket} is not available: {error}") from None
+            raise UnavailableError(f"the archive /{self.bucket} is not available: {error}") from None
 
     def _barman(self, verb: str, generation: int, *arguments: str) -> list[str]:
         options = (f"--endpoint-url={self._variables['AWS_ENDPOINT_URL']}", f"--read-timeout={READ_TIMEOUT_S}")

@@ -29,7 +29,7 @@ from loggos.base.sizes import format_size
 from loggos.databases.postgres.archive import Archive
 from loggos.databases.postgres.bootstrap import set_passwords
 from loggos.databases.postgres.instance import Instance
-from loggos.databases.postgres.programs import DatabaseError, find_programs, run
+from loggos.databases.postgres.programs import DatabaseError, UnavailableError, find_programs, run
 from loggos.databases.postgres.recovery import GapError, last_commit, recover_from, running, watching
 from loggos.fleet.managed.postgres.drill_task import MEMORY_MIB, MEMORY_VARIABLE, READY, DrillReport, Message, Request
 from loggos.fleet.managed.postgres.names import API_USER, DATABASE, OWNER, REPLICATOR, SUPERUSER
@@ -86,14 +86,19 @@ SELECT format('the file of %s is %s', oid::regclass,
 FROM pg_class, pg_relation_filepath(oid) path, pg_stat_file(path, true)
 WHERE relpersistence = 'p' AND path IS NOT NULL AND (size IS NULL OR size = 0 AND relpages > 0 AND reltuples > 0) LIMIT 1
 """
-# The errors that are caused by the node or by the user's query, and so do not show that the backup is damaged.
+# PostgreSQL's errors that are caused by the node, and so do not show that the backup is damaged.
 _NOT_THE_BACKUP: Final = re.compile(
-    r"No space left|out of memory|this machine|cannot be started|archive \S+ is not available"
+    r"No space left|out of memory"
     r"|could not access file|could not load library|lock timeout"  # a missing extension, or a prepared transaction's lock
-    r"|drill_query has failed: (syntax error|cannot execute .+ in a read-only|canceling statement)"
 )
+# PostgreSQL's errors that are caused by the user's query.
+_BAD_QUERY: Final = re.compile(r"syntax error|cannot execute .+ in a read-only|canceling statement")
 
 Send = Callable[[Message], None]
+
+
+class _BadQueryError(DatabaseError):
+    """drill_query is invalid, writes, or takes too long, which says nothing about the backup."""
 
 
 class _Copy:
@@ -129,7 +134,7 @@ class _Copy:
         if lost := self._sql(_LOST_FILES):
             raise DatabaseError(lost)
         if not self._sql("SELECT name FROM pg_available_extensions WHERE name = 'amcheck'"):
-            raise DatabaseError("this machine has no extension amcheck: install PostgreSQL's contrib package on every node")
+            raise UnavailableError("this machine has no extension amcheck: install PostgreSQL's contrib package on every node")
         self._sql(_FIX_SEARCH_PATHS)
         self._check("pg_amcheck", "--all", "--install-missing", "--heapallindexed")
 
@@ -139,8 +144,12 @@ class _Copy:
         try:
             # The constant first column distinguishes a row with NULL from no row, both of which psql prints as nothing.
             row = self._sql(f"SELECT 'row', * FROM (\n{query.strip().rstrip(';')}\n) drill_query LIMIT 1", OWNER, options)
+        except UnavailableError:
+            raise
         except DatabaseError as error:
-            raise DatabaseError(f"drill_query has failed: {str(error).partition('ERROR: ')[2] or error}") from None
+            complaint = str(error).partition("ERROR: ")[2] or str(error)
+            error_type = _BadQueryError if _BAD_QUERY.match(complaint) else DatabaseError
+            raise error_type(f"drill_query has failed: {complaint}") from None
         if result := _FAILING_ROWS.get(row):
             raise DatabaseError(f"drill_query has returned {result}")
 
@@ -233,7 +242,8 @@ def main() -> None:
             raise
     except DatabaseError as error:
         cause = error.cause if isinstance(error, GapError) else re.sub("^(psql|postgres) failed: .*FATAL: ", "", str(error))
-        report = DrillReport(cause, is_damage=not _NOT_THE_BACKUP.search(cause))
+        has_other_cause = isinstance(error, UnavailableError | _BadQueryError) or _NOT_THE_BACKUP.search(cause)
+        report = DrillReport(cause, is_damage=not has_other_cause)
     _send(Message(report=report))
 
 

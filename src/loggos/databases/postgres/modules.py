@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.databases.postgres.programs import DatabaseError, run
+from loggos.databases.postgres.programs import DatabaseError, UnavailableError, run
 from loggos.fleet.managed.postgres.names import DATABASE, OWNER
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ def with_installed_modules(instance: Instance) -> Instance:
     for name in names:
         reason = f'this machine\'s PostgreSQL has no extension "{name}": install its package on every node'
         if name in instance.added_modules:
-            raise DatabaseError(reason)
+            raise UnavailableError(reason)
         logger.warning("%s", reason)
     settings = dict(instance.postgres.settings)
     for setting, name in libraries:

@@ -26,6 +26,10 @@ class DatabaseError(LoggosError):
     """A database cannot start, or one of its programs has failed."""
 
 
+class UnavailableError(DatabaseError):
+    """A program, an extension or the archive cannot be used here, which says nothing about the database's data."""
+
+
 def run(command: Sequence[str | Path], text: str = "", env: Mapping[str, str] | None = None, timeout_s: float = 0) -> str:
     """Run a program with `text` as its input, and return its output. Raises DatabaseError."""
     name = Path(command[0]).name
@@ -34,7 +38,7 @@ def run(command: Sequence[str | Path], text: str = "", env: Mapping[str, str] | 
     except subprocess.TimeoutExpired:
         raise DatabaseError(f"{name} did not finish within {timeout_s:g} s") from None
     except OSError as error:
-        raise DatabaseError(f"{name} cannot be started: {error}") from None
+        raise UnavailableError(f"{name} cannot be started: {error}") from None
     if done.returncode:
         raise DatabaseError(f"{name} failed: {' '.join(done.stderr.decode(errors='replace').split())}")
     return done.stdout.decode(errors="replace").strip()
@@ -78,12 +82,12 @@ def find_programs(version: int = 0, root: Path = Path("/")) -> Path:
         return folder
     if version:
         others = f", only {', '.join(map(str, sorted(installed)))}" if installed else ""
-        raise DatabaseError(
+        raise UnavailableError(
             f"this machine has no PostgreSQL {version}{others}: run `apt install postgresql-{version}` or "
             f"`dnf install postgresql{version}-server postgresql{version}-contrib` on every node. "
             "If your system lacks that version, first add the repository from postgresql.org/download"
         )
-    raise DatabaseError(  # without a module stream, RHEL 9 installs version 13
+    raise UnavailableError(  # without a module stream, RHEL 9 installs version 13
         f"this machine has no PostgreSQL {VERSION_MIN} or later: on every node, run `apt install postgresql`, "
         "or on RHEL 9 `dnf module install postgresql:16/server` and `dnf install postgresql-contrib`"
     )

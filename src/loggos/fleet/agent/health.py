@@ -14,8 +14,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final
 
+from loggos.fleet.agent.check_failures import CheckFailure, text_of
 from loggos.fleet.agent.patience import Load, PatientCheck
-from loggos.fleet.agent.probes import Check, Checks, Probe, is_timeout
+from loggos.fleet.agent.probes import Check, Checks, Probe
 from loggos.lib.task_clock import TaskClock, task_timeout
 
 STAYED_UP_S: Final = 1.0  # a service without a check is ready after this time, so that one that fails at once never is
@@ -100,13 +101,14 @@ class HealthCheck:
         failures = 0
         with self._patiently(checks.ready, load) as patient:
             while True:
-                problem = await (patient.problem() if self.is_ready else self._run(checks.startup or checks.ready))
+                failure = await (patient.failure() if self.is_ready else self._run(checks.startup or checks.ready))
+                problem = text_of(failure)
                 if problem and self._is_calm:
                     self._stir()
                 self.is_failing = bool(problem)
                 failures = failures + 1 if problem else 0
                 # Refused connections at the start are not worth an entry on the log. Timeouts are, and take long to add up.
-                is_silent = patient.has_run_out or (not self.is_ready and is_timeout(problem))
+                is_silent = patient.has_run_out or (not self.is_ready and failure is not None and failure.is_timeout)
                 is_starting = pause_s < UNREADY_PAUSE_S / 4 and not self.is_ready
                 if not problem or is_silent or (failures >= FAILURES_MAX and not is_starting):
                     self._set(problem)
@@ -127,7 +129,7 @@ class HealthCheck:
             while True:
                 is_watched = self.is_primary or not self._may_be_promoted
                 await (asyncio.sleep(READY_PAUSE_S) if failures else self._pause(READY_PAUSE_S, rests=is_watched))
-                problem = await patient.problem()
+                problem = text_of(await patient.failure())
                 failures = failures + 1 if problem else 0
                 if failures == 1:
                     failing_since_s = self.clock.monotonic()
@@ -171,12 +173,12 @@ class HealthCheck:
         finally:
             patient.stop()
 
-    async def _run(self, check: Check) -> str:
+    async def _run(self, check: Check) -> CheckFailure | None:
         is_alone = not self._running  # otherwise slow checks would keep starting each other
         late = asyncio.get_running_loop().call_later(LATE_S, self._stir) if self._is_calm and is_alone else None
         self._running += 1
         try:
-            return await self._probe.problem(self._ports[check.port], replace(check, clock=self.clock))
+            return await self._probe.failure(self._ports[check.port], replace(check, clock=self.clock))
         finally:
             self._running -= 1
             if late is not None:

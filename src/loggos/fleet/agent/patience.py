@@ -20,7 +20,8 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from loggos.base.interfaces import Spawner
-from loggos.fleet.agent.probes import Check, is_timeout
+from loggos.fleet.agent.check_failures import CheckFailure
+from loggos.fleet.agent.probes import Check
 from loggos.fleet.rules.trials import Sample
 from loggos.lib.task_clock import TaskClock
 
@@ -32,8 +33,8 @@ LATE_TIMEOUT_S: Final = 600.0
 # The most late checks that are open at once, each with its own connection.
 LATE_CHECKS_MAX: Final = 64
 
-# Runs a check once, and returns why it has failed, or "" if it has passed.
-RunCheck = Callable[[Check], Awaitable[str]]
+# Runs a check once, and returns how it has failed, or None if it has passed.
+RunCheck = Callable[[Check], Awaitable[CheckFailure | None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,20 +83,20 @@ class PatientCheck:
         wait = self._wait
         return wait.alive_s if wait is not None and wait.has_work and not self.has_run_out else None
 
-    async def problem(self) -> str:
-        """Run the check once, and return why the replica fails it, or "" if it passes or is busy."""
+    async def failure(self) -> CheckFailure | None:
+        """Run the check once, and return how the replica fails it, or None if it passes or is busy."""
         if self._wait is None:
             self._wait = _Wait(self._clock.monotonic(), self._loop.call_later(LATE_PAUSE_S, self._send_late_check))
         wait = self._wait
-        problem = await self._run_check(self._check)
-        if not is_timeout(problem):
+        failure = await self._run_check(self._check)
+        if failure is None or not failure.is_timeout:
             self.stop()
-            return problem
+            return failure
         is_serving = self._take_counts(wait, await self._load.requests())
         self.has_run_out = wait.has_work and self._clock.monotonic() - wait.alive_s >= self._load.patience_s
         if self.has_run_out:
-            return f"{problem}, and has passed no check for {self._load.patience_s:g} s"
-        return "" if is_serving or wait.has_work else problem
+            return replace(failure, text=f"{failure.text}, and has passed no check for {self._load.patience_s:g} s")
+        return None if is_serving or wait.has_work else failure
 
     def stop(self) -> None:
         """End the late checks, and forget the timeouts so far."""

@@ -12,6 +12,7 @@ from urllib.parse import quote, unquote, urljoin, urlsplit
 
 from loggos.base.addresses import join_address
 from loggos.fleet.agent.check_connections import CheckConnections, Exchange
+from loggos.fleet.agent.check_failures import UNSTEADY, CheckFailure, FailureKind
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.managed.registry import is_database
 from loggos.fleet.specs.uses import split_check
@@ -28,9 +29,7 @@ PROBE_TIMEOUT_S: Final = 2.0
 PATIENT_TIMEOUT_S: Final = 5.0  # for ordinary pages, and for checks whose failure ends the task
 REDIRECTS_MAX: Final = 3
 WILDCARD_LABEL: Final = "www"
-UNSTEADY: Final = "it passes, but may not accept connections for long"
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] (\d{3})")
-_MISUNDERSTOOD: Final = re.compile(r"^cannot reach | did not answer |no HTTP response$|returned 400$")
 _LOCATION: Final = re.compile(rb"(?im)^location: *([!-~]+)")
 
 
@@ -51,7 +50,7 @@ class Check:
     port: str = ""  # the name of the task's port, or "" for $PORT
     is_tls: bool = False
     text: str = ""  # that the response's body must contain
-    steady_pattern: str = ""  # the problem is UNSTEADY if the body passes, but does not match this
+    steady_pattern: str = ""  # the failure is UNSTEADY if the body passes, but does not match this
     keeps_connection: bool = False  # if the server does
     rejects_bad_request: bool = False  # a "page" also fails with 400, which a visitor of the front page should never get
     clock: TaskClock | None = field(default=None, compare=False)  # on which `timeout_s` runs, instead of real time
@@ -106,8 +105,8 @@ def _proxy_scheme(tables: FleetTables) -> str:
 class Probe(Protocol):
     """The interface through which checks reach the network. The simulator replaces it."""
 
-    async def problem(self, port: int, check: Check) -> str:
-        """Return why the task at `port` fails a check, or "" if it passes."""
+    async def failure(self, port: int, check: Check) -> CheckFailure | None:
+        """Return how the task at `port` fails a check, or None if it passes."""
         ...
 
 
@@ -119,66 +118,68 @@ class NetworkProbe:
         self._tls_ports: set[int] = set()
         self._connections = CheckConnections(host)
 
-    async def problem(self, port: int, check: Check) -> str:
+    async def failure(self, port: int, check: Check) -> CheckFailure | None:
         if check.port and check.target != READY_TCP:
             return await self._attempt_with_or_without_tls(port, check)
         # Most servers answer OPTIONS without rendering a page, but a WebSocket server may know only GET.
         if check.expects == "response" and not await self._attempt(port, check, "OPTIONS"):
-            return ""
+            return None
         return await self._attempt(port, check, "GET")
 
-    async def _attempt_with_or_without_tls(self, port: int, check: Check) -> str:
+    async def _attempt_with_or_without_tls(self, port: int, check: Check) -> CheckFailure | None:
         """Check a named port. One revision may serve it either way, depending on whether its node is secured."""
         is_tls = port in self._tls_ports
-        problem = await self._attempt(port, replace(check, is_tls=is_tls), "GET")
-        if not _MISUNDERSTOOD.search(problem):
-            return problem
-        if is_timeout(problem):  # the next check tries the other way, so that this one keeps its time limit
+        failure = await self._attempt(port, replace(check, is_tls=is_tls), "GET")
+        if failure is None or not _may_be_misunderstood(failure):
+            return failure
+        if failure.is_timeout:  # the next check tries the other way, so that this one keeps its time limit
             self._tls_ports ^= {port}
-            return problem
+            return failure
         other = await self._attempt(port, replace(check, is_tls=not is_tls), "GET")
-        if _MISUNDERSTOOD.search(other):
-            return other if is_tls else problem
+        if other and _may_be_misunderstood(other):
+            return other if is_tls else failure
         (self._tls_ports.discard if is_tls else self._tls_ports.add)(port)
         return other
 
-    async def _attempt(self, port: int, check: Check, method: str) -> str:
+    async def _attempt(self, port: int, check: Check, method: str) -> CheckFailure | None:
         address = join_address(self._host, port)
         try:
             async with task_timeout(check.timeout_s, check.clock):
                 if check.target != READY_TCP:
-                    return await self._http_problem(port, replace(check, host=check.host or address), method)
+                    return await self._http_failure(port, replace(check, host=check.host or address), method)
                 _, writer = await asyncio.open_connection(self._host, port)
                 writer.transport.abort()
-                return ""
+                return None
         except TimeoutError:
-            return f"{address} did not answer within {check.timeout_s:g} s"
+            return CheckFailure(FailureKind.TIMEOUT, f"{address} did not answer within {check.timeout_s:g} s")
         except ConnectionRefusedError:
-            return f"nothing listens at {address}: listen on $LOGGOS_HOST and $PORT{check.port and '_'}{check.port.upper()}"
+            variable = f"$PORT_{check.port.upper()}" if check.port else "$PORT"
+            return CheckFailure(FailureKind.NOT_LISTENING, f"nothing listens at {address}: listen on $LOGGOS_HOST and {variable}")
         except OSError as error:
-            return f"cannot reach {address}: {os.strerror(error.errno) if error.errno else error}"
+            reason = os.strerror(error.errno) if error.errno else error
+            return CheckFailure(FailureKind.UNREACHABLE, f"cannot reach {address}: {reason}")
 
-    async def _http_problem(self, port: int, first: Check, method: str) -> str:
+    async def _http_failure(self, port: int, first: Check, method: str) -> CheckFailure | None:
         check = first
         for _ in range(1 + REDIRECTS_MAX):
             head, _, body = (await self._fetch(port, check, method)).partition(b"\r\n\r\n")
             if (line := _STATUS_LINE.match(head)) is None:
-                return f"{method} {check.target} got no HTTP response"
+                return CheckFailure(FailureKind.NOT_HTTP, f"{method} {check.target} got no HTTP response")
             status = int(line[1])
             if check.expects == "response":
                 break
             is_rejected = status == 400 and check.rejects_bad_request
             if status >= 500 or is_rejected or (check.expects == "success" and not 200 <= status < 400):
-                return f"{method} {check.target} returned {status}"
+                return CheckFailure(FailureKind.BAD_STATUS, f"{method} {check.target} returned {status}", status)
             if check.text.encode() not in body:
-                return f"the response to {method} {check.target} lacks {check.text}"
+                return CheckFailure(FailureKind.MISSING_TEXT, f"the response to {method} {check.target} lacks {check.text}")
             if not re.match(check.steady_pattern.encode(), body):
                 return UNSTEADY
             following = _redirected(check, head, first.target) if status // 100 == 3 else None
             if following is None:
                 break
             check = following
-        return ""
+        return None
 
     async def _fetch(self, port: int, check: Check, method: str) -> bytes:
         target = quote(check.target, safe="/?&=%:+,;@")
@@ -191,14 +192,9 @@ class NetworkProbe:
         return await self._connections.fetch(port, Exchange(request, check.text.encode(), check.is_tls, check.keeps_connection))
 
 
-def is_timeout(problem: str) -> bool:
-    """Return whether a check has failed only because its time was up."""
-    return " did not answer " in problem
-
-
-def is_refusal(problem: str) -> bool:
-    """Return whether a check has failed because of the task's answer, and not for lack of one."""
-    return re.search(r"^the response to | returned \d{3}$", problem) is not None
+def _may_be_misunderstood(failure: CheckFailure) -> bool:
+    """Return whether a check would fail like this if only one of the two sides used TLS."""
+    return failure.kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.NOT_HTTP) or failure.status == 400
 
 
 def _redirected(check: Check, head: bytes, prefix: str) -> Check | None:

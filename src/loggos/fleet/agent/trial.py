@@ -14,10 +14,11 @@ from typing import Final
 
 from loggos.base.addresses import join_address
 from loggos.fleet.agent.agent import Agent
+from loggos.fleet.agent.check_failures import CheckFailure, text_of
 from loggos.fleet.agent.health import HealthCheck
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.agent.patience import PATIENCE_S_MIN
-from loggos.fleet.agent.probes import Check, Probe, checks_of, is_timeout
+from loggos.fleet.agent.probes import Check, Probe, checks_of
 from loggos.fleet.agent.tally import Tally, reports_of
 from loggos.fleet.rules.trials import (
     FINAL_MIN,
@@ -50,10 +51,10 @@ async def front_page_problem(context: Agent, probe: Probe, task_id: int) -> str:
     check = checks_of(context.machine, task).front_page
     if check is None:
         return "it has no HTTP route"
-    problem = await probe.problem(task.port, check)
-    if problem and await probe.problem(task.port, Check(READY_TCP)):
+    failure = await probe.failure(task.port, check)
+    if failure and await probe.failure(task.port, Check(READY_TCP)):
         raise AgentUnreachableError(f"task {task_id} accepts no connections")
-    return problem
+    return text_of(failure)
 
 
 async def keep_trying(context: Agent, probe: Probe, task_id: int, health: HealthCheck) -> None:
@@ -157,7 +158,7 @@ class Trial:
         with suppress(TimeoutError):
             async with task_timeout(PATIENCE_S_MIN, self._health.clock):
                 check = replace(self._front_page, expects="response", timeout_s=PATIENCE_S_MIN)
-                return not await self._probe.problem(self._task.port, check)
+                return not await self._probe.failure(self._task.port, check)
         return False
 
     def _memory_failure(self) -> str:
@@ -183,27 +184,28 @@ class Trial:
     async def _page_failure(self) -> str:
         if self._page is None:
             return ""
-        problem = await self._probe.problem(self._task.port, self._page)
-        self._has_page_timed_out |= is_timeout(problem)
-        visitors_wait = not self._tally.new.is_prompt and not self._tally.old.is_prompt
-        if is_timeout(problem) and visitors_wait:
-            problem = ""  # on both revisions, so it depends on chance which of them has a free worker
-        if problem and await self._is_shared(problem, self._page.timeout_s + 2 * ROUND_S):
+        failure = await self._probe.failure(self._task.port, self._page)
+        if failure and failure.is_timeout:
+            self._has_page_timed_out = True
+            visitors_wait = not self._tally.new.is_prompt and not self._tally.old.is_prompt
+            if visitors_wait:
+                failure = None  # on both revisions, so it depends on chance which of them has a free worker
+        if failure and await self._is_shared(failure, self._page.timeout_s + 2 * ROUND_S):
             self._page = None  # it says nothing about the revision, and further requests could occupy all workers
-            problem = ""
-        failures_s = self._page_failures_s = [*self._page_failures_s, self._now_s()] if problem else []
+            failure = None
+        failures_s = self._page_failures_s = [*self._page_failures_s, self._now_s()] if failure else []
         if len(failures_s) < PAGE_FAILURES_MIN or failures_s[-1] - failures_s[0] < PAGE_FAILING_S:
             return ""
         contrast = ", while an old replica's works" if self._old_page_works else ""
-        return f"gave a 5xx or no answer for its front page {len(failures_s)} times in a row{contrast}: {problem}"
+        return f"gave a 5xx or no answer for its front page {len(failures_s)} times in a row{contrast}: {text_of(failure)}"
 
-    async def _is_shared(self, problem: str, timeout_s: float) -> bool:
+    async def _is_shared(self, failure: CheckFailure, timeout_s: float) -> bool:
         """Return whether the front page may fail on the old revision too. If no old replica responds, only a 500 is blamed."""
         for old in self._old:
             with suppress(AgentUnreachableError):
                 self._old_page_works = not await self._context.ask(old.node, FRONT_PAGE, old.id, str, timeout_s)
                 return not self._old_page_works
-        return not self._old_page_works and not (is_strict(self._spec) and problem.endswith("returned 500"))
+        return not self._old_page_works and not (is_strict(self._spec) and failure.status == 500)
 
     def _address(self, task: Task) -> str:
         node = self._context.machine.nodes.get(task.node)

@@ -22,6 +22,7 @@ from loggos.fleet.specs.uses import WAITS_FOR, split_check
 from loggos.fleet.specs.workloads import READY_TCP, REMOVED_SUFFIX, WorkloadSpec
 from loggos.fleet.state.table_rows import Cause, Condition, Exit, FleetNode, RolloutState, RunState, Task, TaskState
 from loggos.host.signals import describe_exit_code
+from loggos.protocols.api.released_errors import Obstacle, StartFailure, obstacle_of, start_failure_of, was_preempted
 from loggos.protocols.routes import split_route
 
 FINDINGS_MAX: Final = 12  # more than fit on a screen
@@ -33,26 +34,27 @@ _FIND_PROGRAM: Final = (
     "Check the spelling in `command`. The program must be in the workload's folder, come with its requirements, or be installed "
     "on every node."
 )
-# Why a command did not start: how the runner's or the agent's reason begins, the finding's kind, and the advice.
-_START_FAILURES: Final = (
-    (("its preparation",), "failed_build", "Correct the requirements or the image, then apply again."),
-    (("cannot use port", "no port"), "port_clash", "End the program that holds it, or change or remove `port`."),
-    (("cannot run",), "missing_program", _FIND_PROGRAM),
-)
-# Why a task is pending: words of the scheduler's reason, and the advice.
-_PENDING_ADVICE: Final = (
-    (("over its limit", "once the tasks", "volume rm"), ""),  # The reason already says what helps.
-    (("its volumes need",), "Lower `size`, delete volumes that are not needed, or add a node."),
-    (("its volume is on",), "It cannot move: make room on that node, raise `priority`, or change `constraints`."),
-    (("another replica has",), "Each replica with volumes needs a node of its own: add one, or lower `replicas`."),
-    (("no node takes", "disk space", "read-only", "runner", "maintenance", "shutting down"), ""),  # The node has its own finding.
-    (("not tolerated",), "Add the taint to `tolerates`, or remove it from a node's [fleet] section."),
-    (("does not hold",), "Loosen `constraints`, or add the label to a node's [fleet] section."),
-    (("is in use",), "Only one task on each node can have a fixed `port`: remove it, or run fewer replicas."),
-    (("at once",), "All tasks of a gang must fit together: lower `count` or what each asks for, or add a node."),
-    (("were empty",), "Ask for less `cpu` or `memory`, or add a larger node."),
-    (("it waits for",), "Ask for less `cpu` or `memory`, raise `priority`, stop another workload, or add a node."),
-)
+# The finding's kind and its advice, for a command that did not start.
+_START_FINDINGS: Final[dict[StartFailure | None, tuple[str, str]]] = {
+    StartFailure.FAILED_BUILD: ("failed_build", "Correct the requirements or the image, then apply again."),
+    StartFailure.PORT_CLASH: ("port_clash", "End the program that holds it, or change or remove `port`."),
+    StartFailure.MISSING_PROGRAM: ("missing_program", _FIND_PROGRAM),
+    None: ("not_started", "Correct that, then apply again."),
+}
+_PENDING_ADVICE: Final[dict[Obstacle | None, str]] = {
+    Obstacle.LIMIT: "",  # The reason already says what helps.
+    Obstacle.VOLUME_SIZE: "Lower `size`, delete volumes that are not needed, or add a node.",
+    Obstacle.VOLUME_ELSEWHERE: "It cannot move: make room on that node, raise `priority`, or change `constraints`.",
+    Obstacle.ONE_REPLICA_PER_NODE: "Each replica with volumes needs a node of its own: add one, or lower `replicas`.",
+    Obstacle.CLOSED_NODES: "",  # The node has its own finding.
+    Obstacle.TAINT: "Add the taint to `tolerates`, or remove it from a node's [fleet] section.",
+    Obstacle.CONSTRAINT: "Loosen `constraints`, or add the label to a node's [fleet] section.",
+    Obstacle.FIXED_PORT: "Only one task on each node can have a fixed `port`: remove it, or run fewer replicas.",
+    Obstacle.GANG: "All tasks of a gang must fit together: lower `count` or what each asks for, or add a node.",
+    Obstacle.TOO_LARGE: "Ask for less `cpu` or `memory`, or add a larger node.",
+    Obstacle.NO_ROOM: "Ask for less `cpu` or `memory`, raise `priority`, stop another workload, or add a node.",
+    None: "",
+}
 _RUNNER_ADVICE: Final = "Check `systemctl status loggos-runner` on that machine. Its `node.log` has the error."
 NODE_ADVICE: Final = {
     Condition.LOW_DISK: "Free some space or inodes on that machine. Its `node.log` names the directory, and what it lacks.",
@@ -199,7 +201,7 @@ def _of_tasks(rows: WorkloadRows, wall_ms: int) -> Iterator[Finding]:
 def _of_live_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterator[Finding]:
     if task.state is TaskState.PENDING:
         reason = _full_reason(rows, task) or "The scheduler has not considered it yet."
-        advice = next((advice for words, advice in _PENDING_ADVICE if any(word in reason.lower() for word in words)), "")
+        advice = _PENDING_ADVICE[obstacle_of(reason)]
         yield Finding("pending", f"Pending. {reason}", advice, bool(task.reason), (task.id,))
     elif rows.is_cut_off(task):
         yield _of_cut_off_task(spec, task, rows.node(task.node))
@@ -303,8 +305,7 @@ def _of_ending(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
             what = f"Replica {task.number} could not start on node {task.node}: {exit.detail.rstrip('.')}."
             advice = f"It starts once the directory is back. {empty_start_advice(f'{spec.name}/{task.number}')}"
         case Cause.NOT_STARTED:
-            known = (each[1:] for each in _START_FAILURES if exit.detail.startswith(each[0]))
-            kind, advice = next(known, (kind, "Correct that, then apply again."))
+            kind, advice = _START_FINDINGS[start_failure_of(exit.detail)]
             what = f"It could not start on node {task.node}: {exit.detail.rstrip('.')}."
             missing = missing_program(exit.detail) if kind == "missing_program" else ""
             if "install" in missing:
@@ -320,8 +321,7 @@ def _of_ending(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
             advice = "Check that node's network and load. A longer `lease` tolerates more, but delays a failover."
         case Cause.EVICTED:
             what = f"It was evicted ({exit.detail.rstrip('.')})."
-            is_preempted = not exit.detail.startswith("node ")
-            advice = "Raise its `priority`, or give its queue a `guaranteed` share." if is_preempted else ""
+            advice = "Raise its `priority`, or give its queue a `guaranteed` share." if was_preempted(exit.detail) else ""
         case Cause.LOST:
             what = f"It was lost: {exit.detail.rstrip('.') or f'its runner on node {task.node} ended'}."
             advice = "`loggos status` shows whether the node is back."

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.agent.probes import is_timeout
 from loggos.fleet.api.views import Finding
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.specs.uses import variable_prefix
@@ -69,11 +68,11 @@ def unused_database(spec: WorkloadSpec, database: WorkloadSpec) -> Finding:
 def _of_front_page(spec: WorkloadSpec, task: int, inspection: Inspection) -> Finding:
     """Return the finding about a front page that failed. A timeout is only a remark, since the service may still be loading."""
     problem = inspection.page_problem
-    if is_timeout(problem):
+    if inspection.is_page_slow:
         advice = "It may be busy, or still loading. If that lasts, its output may show what it waits for."
         return Finding("front_page", f"Its front page is slow: {problem}.", advice, is_problem=False, tasks=(task,))
     advice = f"A variable or a migration may be missing. See its output with `loggos fleet logs {spec.name}`."
-    if problem.endswith("returned 400"):
+    if inspection.page_status == 400:
         host = inspection.page_host or "the nodes' addresses"
         advice = f"A server usually answers like that to a host that it does not know: allow {host} in its settings."
     return Finding("front_page", f"Its front page fails: {problem}.", advice, tasks=(task,), log_task=task)

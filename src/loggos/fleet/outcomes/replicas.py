@@ -50,6 +50,8 @@ class Inspection(msgspec.Struct, frozen=True):
     databases: tuple[str, ...] = ()  # the paths of SQLite databases
     files: tuple[str, ...] = ()  # the paths of other data
     unknown: str = ""  # why its files could not be searched
+    is_page_slow: bool = False  # the request for the front page failed by a timeout
+    page_status: int = 0  # the HTTP status with which it failed, or 0
 
 
 class ReplicaInspector:
@@ -92,7 +94,10 @@ class ReplicaInspector:
         if proxies and host:
             proxy = min(proxies, key=attrgetter("node"))
             host = origin_at(machine.spec_of(proxy), proxy.port, host).authority
-        return Inspection(await self._probe.problem(task.port, replace(check, host=host, rejects_bad_request=True)), host)
+        failure = await self._probe.failure(task.port, replace(check, host=host, rejects_bad_request=True))
+        if failure is None:
+            return Inspection(page_host=host)
+        return Inspection(failure.text, host, is_page_slow=failure.is_timeout, page_status=failure.status)
 
 
 def _as_text(paths: list[str]) -> tuple[str, ...]:

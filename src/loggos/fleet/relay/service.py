@@ -16,7 +16,8 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from loggos.fleet.agent.probes import PATIENT_TIMEOUT_S, UNSTEADY, Check, NetworkProbe, Probe, is_refusal, is_timeout, parse_check
+from loggos.fleet.agent.check_failures import UNSTEADY
+from loggos.fleet.agent.probes import PATIENT_TIMEOUT_S, Check, NetworkProbe, Probe, parse_check
 from loggos.fleet.relay.connection import Connection, reset_on_close
 from loggos.fleet.relay.encryption import TlsSession, start_session
 from loggos.fleet.relay.managed_parts import NegotiationPart, negotiation_at
@@ -211,18 +212,18 @@ class Service:
         probe = self._make_probe(replica.target.host)
         while True:
             began_s = monotonic()
-            verdict = await probe.problem(replica.target.ports[check.port], check)
+            verdict = await probe.failure(replica.target.ports[check.port], check)
             replica.leased_until_s = -inf if verdict else began_s + LEASE_S
-            problem = "" if verdict == UNSTEADY else verdict
-            replica.failures = replica.failures + 1 if problem else 0
+            failure = None if verdict == UNSTEADY else verdict
+            replica.failures = replica.failures + 1 if failure else 0
             replica.checked_s = monotonic()
-            if problem and replica is self._primary:
+            if failure and replica is self._primary:
                 self._check_all()
-            if not problem:
+            if failure is None:
                 replica.passing_since_s = replica.passing_since_s or replica.checked_s
-            elif is_refusal(problem) or replica.failures >= UNANSWERED_MAX:
+            elif failure.is_refusal or replica.failures >= UNANSWERED_MAX:
                 replica.passing_since_s = None
-            replica.may_be_slow = is_timeout(problem) and replica.failures < TIMEOUTS_MAX
+            replica.may_be_slow = failure is not None and failure.is_timeout and replica.failures < TIMEOUTS_MAX
             self._choose_primary()
             self._renew_lease()
             _pulse(replica.has_verdict)

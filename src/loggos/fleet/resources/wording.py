@@ -14,6 +14,8 @@ from loggos.base.sizes import format_size
 from loggos.fleet.resources.kinds import KINDS
 from loggos.fleet.resources.records import Resource, User
 
+LARGEST_USER: Final = "the largest user is "  # begins the clause that is hidden from users who are no administrators
+
 
 class _Texts(NamedTuple):
     """The format strings of one kind of resource: the headline, the clause about the measured wait, and the advice."""
@@ -104,7 +106,7 @@ def evidence(resource: Resource) -> str:
         verb = "is" if used == _ONE_CORE else "are"
         clauses.append(f"{used} of {_amount(resource.limit, kind.unit)} {verb} in use")
     if resource.user is not None:
-        clauses.append(f"the largest user is {_named(resource.user)}, with {_amount(resource.user.amount, kind.unit)}")
+        clauses.append(f"{LARGEST_USER}{_named(resource.user)}, with {_amount(resource.user.amount, kind.unit)}")
     return "; ".join(filter(None, clauses))
 
 

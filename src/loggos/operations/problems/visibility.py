@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.plurals import counted
+from loggos.fleet.resources.wording import LARGEST_USER
 from loggos.operations.problems.grouping import worst_first
 from loggos.operations.problems.kinds import KINDS
 from loggos.operations.problems.model import Problem, ProblemList
@@ -19,7 +20,6 @@ from loggos.security.grants import CLUSTER_NAME, Operation, Principal, ResourceT
 
 TABLES_ROOT: Final = "/loggos/tables"  # as in analytics/tables/pointers.py, which would load a client into the node
 WHAT_GROWS: Final = "; what grows is "  # in a cause; the rest names topics, buckets or workloads, so it is for admins
-LARGEST_USER: Final = "; the largest user is "  # likewise, as in fleet/resources/wording.py; the remedy then names it too
 WHAT_FILLS: Final = ". Most of the space is taken by "  # likewise, for a disk
 FREE_SPACE: Final = "Delete large tables, topics or files, or enlarge the volume"  # its remedy without names
 _ASK: Final = "Ask an administrator to run `loggos status`"
@@ -54,7 +54,8 @@ def _visible(user: Principal, problems: Iterable[Problem], may_describe: bool) -
 def _without_details(problem: Problem) -> Problem:
     if WHAT_FILLS in problem.cause:
         return replace(problem, cause=problem.cause.partition(WHAT_FILLS)[0], remedy=FREE_SPACE)
-    cause, names_user, _ = problem.cause.partition(WHAT_GROWS)[0].partition(LARGEST_USER)
+    # If the cause names the largest user of a resource, so does the remedy.
+    cause, names_user, _ = problem.cause.partition(WHAT_GROWS)[0].partition(f"; {LARGEST_USER}")
     return replace(problem, cause=cause, remedy=_ASK if names_user else problem.remedy)
 
 
