@@ -70,6 +70,8 @@ def restore(
             revisions = {each.name: each.revision for each in submission.workloads}
             with _showing_progress(api.copy(), spec.name):
                 statuses = await_rollout(api, revisions, options.timeout_s, options.as_json)
+            if any(status.state == "failed" for status in statuses):
+                warn(f"the failed copy stays among the cluster's problems until `loggos fleet stop {spec.name} --remove`")
             require_success(statuses, revisions)
     skipped = () if options.detach else _warnings_of(options.cluster, spec.name)
     for sentence in skipped:

@@ -2,7 +2,7 @@
 
 import json
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -78,6 +78,11 @@ class Primary:
         status = BaseBackups(instance, self.archive, print).maintain(int(time.time() * 1000) + days_later * DAY_MS)
         assert not status.failure
         return status
+
+
+def postmaster_of(primary):
+    lock = Path(primary.variables["LOGGOS_VOLUME_DATA"], "pgdata/postmaster.pid")
+    return psutil.Process(int(lock.read_text().split()[0]))
 
 
 def s3_of(variables):
@@ -202,6 +207,9 @@ def test_a_backup_is_incomplete_until_a_base_backup_follows_a_gap(tmp_path):
         assert "archive has a gap" in refusal(fleet, "backup", str(tmp_path / "backups"))
         assert "archive has a gap" in refusal(fleet, "db", "restore", "db", "--as", "copy")
         assert "may fail" in fleet.call("db.plan_restore", name="db", copy="copy", time_ms=int(time.time() * 1000))["warning"]
+        failure = refusal(fleet, "db", "restore", "db", "--as", "failed", "--time", primary.now())
+        assert "`loggos fleet stop failed --remove`" in failure
+        fleet.cli("fleet", "stop", "failed", "--remove")
         assert "archive has a gap" in " ".join(fleet.cli("backup", "ls", str(tmp_path / "backups")).stderr.split())
         restored = loggos("restore", str(tmp_path / "backups"), "--data", str(tmp_path / "restored"))
         assert restored.returncode == 0 and "archive has a gap" in " ".join(restored.stderr.decode().split())
@@ -237,6 +245,28 @@ def test_commits_that_cannot_be_archived_are_not_promised(tmp_path):
         primary.insert(2)
         fleet.stop("db")
         flush(fleet)
+
+
+def test_a_crash_leaves_no_gap_although_segments_were_waiting_for_the_archive(tmp_path):
+    with explained(running_fleet(1)) as fleet:
+        apply(fleet, tmp_path, "[postgres.db]")
+        primary = Primary(fleet, "db")
+        flush(fleet)
+        primary.sql("ALTER SYSTEM SET archive_command = 'false'; SELECT pg_reload_conf()")
+        primary.insert(1)
+        waiting = primary.sql("SELECT pg_walfile_name(pg_switch_wal())")
+        (task,) = fleet.tasks("db", "ready")
+        launcher = psutil.Process(task["pid"])
+        processes = [launcher, *launcher.children(recursive=True), postmaster_of(primary)]
+        for process in processes:
+            with suppress(psutil.NoSuchProcess):
+                process.kill()
+        wait_for(lambda: any(each["pid"] != launcher.pid for each in fleet.tasks("db", "ready")), "the restart", 500, poll_s=1)
+        primary = Primary(fleet, "db")
+        primary.sql("ALTER SYSTEM RESET archive_command; SELECT pg_reload_conf()")
+        primary.insert(2)
+        later = primary.sql("SELECT pg_walfile_name(pg_switch_wal())")
+        wait_for(lambda: {waiting, later} <= set(primary.archive.wal_files(1)), "the upload of both segments", 120, poll_s=1)
 
 
 def test_a_fail_over_leaves_no_gap_and_three_lost_volumes_recover(tmp_path):

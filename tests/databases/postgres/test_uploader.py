@@ -9,6 +9,7 @@ import pytest
 from loggos.databases.postgres.archive import Archive
 from loggos.databases.postgres.archive_client import S3Error
 from loggos.databases.postgres.uploader import Uploader
+from loggos.databases.postgres.waiting_segments import WaitingSegments
 
 SEGMENT = "000000010000000000000003"
 KEY = f"2/wals/0000000100000000/{SEGMENT}.gz"
@@ -44,9 +45,9 @@ def test_the_command_succeeds_only_once_the_archive_has_the_same_content(tmp_pat
     (tmp_path / "pg_wal").mkdir()
     home.mkdir()
 
-    def run(name):
+    def run(name, folder="pg_wal"):
         (tmp_path / "pg_wal" / name).write_bytes(b"content")
-        words = command.replace("%p", f"pg_wal/{name}").replace("%f", name)
+        words = command.replace("%p", f"{folder}/{name}").replace("%f", name)
         return subprocess.run(["sh", "-c", words], cwd=tmp_path, capture_output=True, text=True, check=False)
 
     with chdir(home):
@@ -59,4 +60,21 @@ def test_the_command_succeeds_only_once_the_archive_has_the_same_content(tmp_pat
     assert [run(name).returncode for name in (SEGMENT, SEGMENT, "00000002.history")] == [0, 0, 0]
     assert (archive.puts, set(archive.objects)) == (2, {KEY, "2/wals/00000002.history.gz"})
     archive.objects[KEY] = archive.objects[KEY][:-1]
-    assert run(SEGMENT).returncode == 0 and gzip.decompress(archive.objects[KEY]) == b"content"
+    absolute = tmp_path / "pg_wal"  # as Patroni gives it after a crash
+    assert run(SEGMENT, absolute).returncode == 0 and gzip.decompress(archive.objects[KEY]) == b"content"
+
+
+def test_deleted_markers_return_for_the_segments_that_still_wait(tmp_path):
+    status = tmp_path / "pg_wal/archive_status"
+    status.mkdir(parents=True)
+    for name in "waits", "archived", "rewound", "current":
+        (status.parent / name).touch()
+    for name in "waits", "archived", "rewound":
+        (status / f"{name}.ready").touch()
+    waiting = WaitingSegments(tmp_path)
+    (status / "waits.ready").unlink()
+    (status / "archived.ready").rename(status / "archived.done")
+    (status / "rewound.ready").unlink()
+    (status.parent / "rewound").unlink()
+    waiting.restore_markers()
+    assert {path.name for path in status.iterdir()} == {"waits.ready", "archived.done"}

@@ -49,9 +49,10 @@ _MANIFEST: Final = "contents.json"
 UPLOAD_SOCKET: Final = "upload.sock"  # in the launcher's working directory
 # PostgreSQL's `archive_command` runs this Python program. It sends "GENERATION PATH" to the launcher's upload thread, and exits
 # with 0 if the reply is "ok", or else with the reply as its error. It changes to the socket's directory first, because a socket's
-# path may have only 107 bytes.
+# path may have only 107 bytes. PostgreSQL gives it a relative path, and Patroni, which runs it after a crash, an absolute one.
 _ASK_UPLOADER: Final = (
-    'import posix, sys, _socket; _, home, generation, path = sys.argv; request = generation + " " + posix.getcwd() + "/" + path; '
+    'import posix, sys, _socket; _, home, generation, path = sys.argv; '
+    'request = generation + " " + (path if path.startswith("/") else posix.getcwd() + "/" + path); '
     f'posix.chdir(home); s = _socket.socket(_socket.AF_UNIX); s.connect("{UPLOAD_SOCKET}"); '
     's.sendall(request.encode(errors="surrogateescape")); reply = s.recv(8192).decode(); sys.exit(reply != "ok" and reply)'
 )

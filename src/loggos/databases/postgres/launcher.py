@@ -38,6 +38,7 @@ from loggos.databases.postgres.refusals import Refusals
 from loggos.databases.postgres.upgrader import Upgrader
 from loggos.databases.postgres.upkeep import Upkeep
 from loggos.databases.postgres.uploader import Uploader
+from loggos.databases.postgres.waiting_segments import WaitingSegments
 from loggos.fleet.managed.archive_status import STATUS_ZNODE, WANTED_ZNODE
 from loggos.fleet.managed.postgres.names import VERSION_ZNODE, WARNINGS_ZNODE, archive_bucket
 from loggos.host.process_role import show_role
@@ -73,9 +74,10 @@ def main() -> int:
         probe = start_probe(instance, partial(_write, zookeeper))
         upkeep = Upkeep(instance, Extensions(instance, partial(publish, WARNINGS_ZNODE)))
         upgrader.start(instance)
+        waiting = WaitingSegments(instance.data)
         patroni = _start_patroni(instance, profile)
         with _copying_log(patroni, probe.refusals):
-            return _supervise(instance, upkeep, upgrader, patroni, probe.refusals)
+            return _supervise(instance, upkeep, upgrader, patroni, probe.refusals, waiting)
 
 
 @contextmanager
@@ -153,13 +155,21 @@ def _copying_log(patroni: subprocess.Popen[bytes], refusals: Refusals) -> Iterat
         copier.join(LOG_END_S)
 
 
-def _supervise(instance: Instance, upkeep: Upkeep, upgrader: Upgrader, patroni: subprocess.Popen[bytes], log: Refusals) -> int:
+def _supervise(
+    instance: Instance,
+    upkeep: Upkeep,
+    upgrader: Upgrader,
+    patroni: subprocess.Popen[bytes],
+    log: Refusals,
+    waiting: WaitingSegments,
+) -> int:
     keeper = Keeper(instance, patroni.pid)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         while patroni.poll() is None and not upgrader.wants_stop:
             time.sleep(CHECK_S)
             keeper.check()
+            waiting.restore_markers()
             upkeep.check(log.lines)
             if upkeep.cannot_start:
                 raise DatabaseError("PostgreSQL does not start: its reason is in the lines above")
