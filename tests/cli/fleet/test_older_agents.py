@@ -4,8 +4,9 @@ import json
 
 import pytest
 
+from loggos.base.errors import LoggosError
 from loggos.cli.exit_codes import CommandError
-from loggos.cli.fleet.changes import _call_any_agent
+from loggos.cli.fleet.changes import _call_any_agent, try_file
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.endpoints.workloads import Submit
@@ -27,6 +28,30 @@ class OlderAgent(FleetClient):
         if unknown:
             raise AdminError(f"invalid arguments for {route}: Object contains unknown field `{unknown}`", 400)
         return {}
+
+
+class AgentOfLevel7(FleetClient):
+    """Accepts any specification, as it does if a setting is in a field that it knows."""
+
+    def _call_any(self, route, body, timeout_s):
+        return {"node": 1, "agents": [], "token_file": "", "routes": [], "level": 7} if route == "hello" else {}
+
+
+@pytest.mark.parametrize(
+    ("table", "key", "value"),
+    [
+        ("[proxy]", "stop_delay", '"5s"'),
+        ('[service.web]\ncommand = "x"\ncode = false\nroute = "a.org"', "buffer_responses", "false"),
+    ],
+    ids=["proxy", "service"],
+)
+def test_a_setting_of_a_higher_level_is_refused_with_its_key(tmp_path, table, key, value):
+    file = tmp_path / "fleet.toml"
+    file.write_text(table)
+    try_file(AgentOfLevel7(agents=["never used"]), file)
+    file.write_text(f"{table}\n{key} = {value}")
+    with pytest.raises(LoggosError, match=f"{key}: this setting requires feature level 8, but level 7 is active"):
+        try_file(AgentOfLevel7(agents=["never used"]), file)
 
 
 def test_arguments_that_a_release_can_do_without_are_left_out():

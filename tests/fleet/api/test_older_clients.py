@@ -5,7 +5,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.fleet.api.older_clients import for_older_client
-from loggos.fleet.api.views import NodeDetails
+from loggos.fleet.api.views import Applied, NodeDetails, Submission
 from loggos.fleet.specs.workloads import Autoscale, Objective, Signal
 from loggos.fleet.state.table_rows import FleetNode, Revision
 from tests.fleet.machine.world import OFFER, service
@@ -33,3 +33,11 @@ def test_only_a_client_of_level_8_gets_the_settings_for_overloads(accept, is_kno
     for route, result in ("fleet.show", {"spec": spec}), ("plan.inputs", inputs):
         sent = msgspec.json.encode(for_older_client(route, result, accept))
         assert (b"concurrency" in sent, b"streams_responses" in sent) == (is_known, is_known)
+
+
+def test_a_change_of_a_setting_that_the_client_does_not_know_becomes_a_warning():
+    submission = Submission((Applied("web", "updated", 2, ("command", "streams_responses")),))
+    assert for_older_client("fleet.apply", submission, "*/*; level=8") == submission
+    older = for_older_client("fleet.apply", submission, "*/*; level=7")
+    assert older.workloads[0].changed == ("command",)
+    assert older.warnings == ("this changes `buffer_responses` of web, which only a later release of the command can set",)

@@ -42,10 +42,11 @@ from loggos.fleet.api.endpoints.workloads import (
     FLEET_STOP,
     Submit,
 )
-from loggos.fleet.api.views import Applied, Status, Submission
+from loggos.fleet.api.views import Applied, Refusal, Status, Submission
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.specs.workloads import RELEASE, Image, Kind, QueueSpec, WorkloadSpec, scoped
 from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.hello import HELLO
 from loggos.protocols.api.released_errors import unknown_field
 from loggos.protocols.routes import split_route
 
@@ -207,13 +208,28 @@ def _submit(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec], cl
         keeps=tuple(settings["keeps"]) if "keeps" in settings else None,
         pages=settings.get("pages"),
     )
-    submission = _call_any_agent(api, arguments)
+    too_recent = _level_refusals(api, specs)
+    submission = Submission(refusals=too_recent) if too_recent else _call_any_agent(api, arguments)
     if submission.refusals:
         *others, last = [file.error(each.name, each.key, each.reason) for each in submission.refusals]
         for other in others:
             warn(str(other))
         raise last
     return submission
+
+
+def _level_refusals(api: FleetClient, specs: Sequence[WorkloadSpec]) -> tuple[Refusal, ...]:
+    """Refuse the settings that need a higher feature level. An older agent would ignore them, or fail to decode them."""
+    from loggos.fleet.fleet_file.levels import needed_level
+    from loggos.node.feature_levels import level_not_active_error
+
+    active = api.send(HELLO(), retry_s=OUTAGE_S).get("level", HELLO.level)
+    refusals = []
+    for spec in specs:
+        needed, key = needed_level(spec)
+        if key and active < needed:
+            refusals.append(Refusal(spec.name, key, str(level_not_active_error("this setting", needed, active))))
+    return tuple(refusals)
 
 
 def _call_any_agent(api: FleetClient, arguments: Submit) -> Submission:

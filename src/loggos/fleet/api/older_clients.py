@@ -1,7 +1,7 @@
 """Fits results to older clients, which reject a specification or a table's row with a field or value that they do not know.
 
 A client names its feature level in the Accept header. Those of level 6 send one without a level, and those of Loggos 0.7.0 send
-none. Views need nothing, since every release ignores their unknown fields.
+none. Every release ignores the unknown fields of a view, but looks up each field that a submission names as changed.
 """
 
 from __future__ import annotations
@@ -10,9 +10,11 @@ import re
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from loggos.fleet.api.endpoints.workloads import FLEET_NODE, FLEET_SHOW
-from loggos.fleet.fleet_file.levels import LATER_FIELDS
+from loggos.fleet.api.views import Submission
+from loggos.fleet.fleet_file.levels import LATER_FIELDS, key_of
 from loggos.fleet.specs.levels import BACKLOG_LEVEL, CAPACITY_LEVEL, ENTRANCE_LEVEL, LEVEL_5_FIELDS, RELEASES_LEVEL, SPEC_LEVEL
 from loggos.fleet.specs.workloads import Signal
 
@@ -39,10 +41,24 @@ def for_older_client(route: str, result: object, accept: str = "") -> object:
     key = _RECORDS.get(route)
     named = _NAMED_LEVEL.search(accept)
     level = int(named[1]) if named else SPEC_LEVEL
+    if isinstance(result, Submission) and level < _UNDERSTANDS_ALL:
+        return _with_known_changes(level, result)
     if key is None or level >= _UNDERSTANDS_ALL:
         return result
     values = _at_level(level, "", msgspec.to_builtins(result))
     return values if accept else values | {key: _pruned(key, values[key])}
+
+
+def _with_known_changes(level: int, submission: Submission) -> Submission:
+    """Return a submission in which a warning stands for each changed field that a client of this level does not know."""
+    workloads = []
+    warnings = list(submission.warnings)
+    for applied in submission.workloads:
+        known = tuple(field for field in applied.changed if LATER_FIELDS.get(field, 0) <= level)
+        workloads.append(replace(applied, changed=known))
+        for key in (key_of(field) for field in applied.changed if field not in known):
+            warnings.append(f"this changes `{key}` of {applied.name}, which only a later release of the command can set")
+    return replace(submission, workloads=tuple(workloads), warnings=tuple(warnings))
 
 
 def _at_level(level: int, holder: str, value: Any) -> Any:

@@ -36,6 +36,11 @@ def needed_level(spec: WorkloadSpec) -> tuple[int, str]:
     return max((*_by_value(spec), *_by_field(spec)), key=lambda reason: reason[0], default=(0, ""))
 
 
+def key_of(field: str) -> str:
+    """Return the key of a fleet file that sets a field of a specification."""
+    return _KEY_OF.get(field, field)
+
+
 def later_setting(spec: WorkloadSpec) -> str:
     """Return the fleet file's key for a setting that level 5 lacks, or ""."""
     keys = [key for level, key in _by_value(spec) if level == SPEC_LEVEL] + [key for _, key in _by_field(spec)]
