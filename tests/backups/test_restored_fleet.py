@@ -114,7 +114,8 @@ def test_a_user_who_may_only_back_up_gets_no_key(tmp_path):
 
 def test_a_rehearsal_has_no_effects_on_any_node_or_after_a_restart(former, tmp_path):
     before = contents(former.root)
-    loggos("restore", former.url, f"--data={tmp_path}", "--nodes=2", "--rehearsal", **PASSPHRASE)
+    restored = loggos("restore", former.url, f"--data={tmp_path}", "--nodes=2", "--rehearsal", **PASSPHRASE)
+    assert restored.stdout.decode().endswith(f"loggos up --data {tmp_path} --nodes 2 --secure --rehearsal\n")
     for flags in ([], ["--rehearsal"]):
         with running(tmp_path, *flags, nodes=2, **PASSPHRASE) as fleet:
             assert "is a rehearsal" in fleet.cli("fleet", "why", "web", check=False).stdout

@@ -63,6 +63,8 @@ class _BackupGroup(CommandGroup):
         if all(word.partition("=")[0] in takes_value for word in words) and not ctx.resilient_parsing:
             args = ["status", *args]
         elif args and args[0] not in (*self.commands, *_NOT_FOLDERS, "--help"):
+            if args[0].isalpha() and not Path(args[0]).exists() and not ctx.resilient_parsing:
+                warn(f"`loggos backup` has no command {args[0]}, so it takes that for the folder {Path(args[0]).absolute()}")
             args = ["create", *args]
         return super().parse_args(ctx, args)
 
@@ -319,7 +321,8 @@ def _restore_whole(source: RestoreSource, config: Path | None, data: Path | None
         print(f"The consensus engine changes from {manifest.consensus} to {configs[0].consensus}, for all nodes.")
     if data is not None:
         secure = " --secure" if manifest.is_secured else ""
-        print(f"Start the cluster: loggos up --data {data} --nodes {len(configs)}{secure}")
+        rehearsal = " --rehearsal" if source.is_rehearsal else ""
+        print(f"Start the cluster: loggos up --data {data} --nodes {len(configs)}{secure}{rehearsal}")
         return
     if consensus or configs[0].consensus != manifest.consensus:
         print(f'Every node needs consensus = "{configs[0].consensus}" in its configuration, or that value for --consensus.')

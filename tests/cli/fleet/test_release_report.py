@@ -13,7 +13,7 @@ def test_a_promoted_build_is_not_said_to_follow_its_variables():
     own = ArtifactView("build", "a" * 64, "linux", ("API_URL",), "shop.web", 7)
     promoted = ArtifactView("build", "a" * 64, "linux", ("API_URL",))
     assert describe_artifact(own) == "aaaaaaaaaaaa for linux, which depends on API_URL"
-    assert describe_artifact(promoted) == "aaaaaaaaaaaa for linux, which was promoted, and keeps its source's API_URL"
+    assert describe_artifact(promoted) == "aaaaaaaaaaaa for linux, which was promoted, and was built with its source's API_URL"
 
 
 def test_a_user_who_may_not_view_the_proxy_learns_the_host_of_a_preview(capsys):

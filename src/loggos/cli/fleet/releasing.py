@@ -115,7 +115,7 @@ def step_of(release: ReleaseView, note: str) -> str:
 
 def describe_artifact(artifact: ArtifactView) -> str:
     """Return an artifact's digest and platform, and the variables on which it depends."""
-    relation = "depends on" if artifact.task else "was promoted, and keeps its source's"
+    relation = "depends on" if artifact.task else "was promoted, and was built with its source's"
     variables = f", which {relation} {', '.join(artifact.variables)}" if artifact.variables else ""
     return f"{artifact.sha256[:12]}{artifact.platform and ' for '}{artifact.platform}{variables}"
 
