@@ -32,7 +32,7 @@ _DATABASE: Final = "[postgres.{name}-db]\nreplicas = 1\ncpu = 0.4\ncpu_limit = 0
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """A service with one bottleneck. Its capacity is searched for between `low_per_s` and four times that."""
+    """A service with one bottleneck. The search for its capacity begins at `low_per_s`."""
 
     name: str
     label: str

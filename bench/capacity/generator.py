@@ -72,8 +72,10 @@ class Visitors:
         return tally
 
     async def highest_rate(self, low: float, seconds: float) -> float:
-        """Return the highest rate between `low` and four times that at which the objective holds."""
+        """Return the highest rate above `low` at which the objective holds."""
         high = 4 * low
+        while (await self.run(high, seconds)).holds:  # or a fast machine's result would be the end of the range
+            low, high = high, 4 * high
         for _ in range(BISECTIONS):
             rate = (low * high) ** 0.5
             tally = await self.run(rate, seconds)
