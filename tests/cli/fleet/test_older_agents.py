@@ -8,6 +8,7 @@ from loggos.base.errors import LoggosError
 from loggos.cli.exit_codes import CommandError
 from loggos.cli.fleet.changes import _call_any_agent, try_file
 from loggos.client.admin_api import AdminError
+from loggos.client.errors import ConnectError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.endpoints.workloads import Submit
 from loggos.fleet.api.views import Submission
@@ -52,6 +53,20 @@ def test_a_setting_of_a_higher_level_is_refused_with_its_key(tmp_path, table, ke
     file.write_text(f"{table}\n{key} = {value}")
     with pytest.raises(LoggosError, match=f"{key}: this setting requires feature level 8, but level 7 is active"):
         try_file(AgentOfLevel7(agents=["never used"]), file)
+
+
+def test_the_check_of_the_level_does_not_wait_for_a_cluster_that_is_not_running(tmp_path):
+    class NoCluster(FleetClient):
+        def _call_any(self, route, body, timeout_s):
+            assert not attempts, "it has tried again"
+            attempts.append(route)
+            raise ConnectError("connection refused")
+
+    attempts = []
+    (tmp_path / "fleet.toml").write_text("[proxy]")
+    with pytest.raises(ConnectError):
+        try_file(NoCluster(agents=["never used"]), tmp_path / "fleet.toml")
+    assert attempts == ["hello"]
 
 
 def test_arguments_that_a_release_can_do_without_are_left_out():

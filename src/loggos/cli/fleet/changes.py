@@ -223,7 +223,7 @@ def _level_refusals(api: FleetClient, specs: Sequence[WorkloadSpec]) -> tuple[Re
     from loggos.fleet.fleet_file.levels import needed_level
     from loggos.node.feature_levels import level_not_active_error
 
-    active = api.send(HELLO(), retry_s=OUTAGE_S).get("level", HELLO.level)
+    active = api.send_through_election(HELLO()).get("level", HELLO.level)
     refusals = []
     for spec in specs:
         needed, key = needed_level(spec)
