@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import suppress
 from pathlib import Path
 
@@ -37,7 +38,7 @@ PAGES: dict[str, Page] = {
 
 async def serve(directory: Path, refused: list[str]) -> tuple[HostEnvironment, HttpServer, int]:
     env = HostEnvironment(directory)
-    console = HttpServer(PAGES, ROOM, lambda: refused.append("one"), OriginCheck(CONFIG))
+    console = HttpServer(PAGES, ROOM, lambda: refused.append("one"), OriginCheck(CONFIG), clock=env.clock)
     return env, console, await console.listen(env.network, "127.0.0.1", 0)
 
 
@@ -58,6 +59,8 @@ def test_pages(request_line: bytes, status: bytes, tmp_path: Path) -> None:
         said = await send_request(port, request_line + b" HTTP/1.1\r\nhost: x\r\n\r\n")
         assert said.startswith(b"HTTP/1.1 " + status)
         assert said.endswith(b"well\n") is (request_line == b"GET /health")
+        assert re.search(rb"\r\ndate: \w{3}, \d\d \w{3} 20\d\d \d\d:\d\d:\d\d GMT\r\n", said)
+        assert (b"\r\nallow: GET, HEAD\r\n" in said) is (status == b"405")
         console.close()
         await env.close()
 

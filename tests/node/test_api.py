@@ -55,6 +55,7 @@ def test_a_call_must_be_a_post_of_json(method: str, content_type: str, status: i
     with pytest.raises(ApiError) as raised:
         require_json_post(call(method=method, content_type=content_type))
     assert raised.value.status == status
+    assert error_response(raised.value, STATUSES).allow == ("POST" if status == 405 else "")
 
 
 def test_an_empty_body_gives_the_default_arguments() -> None:

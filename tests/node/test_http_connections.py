@@ -117,6 +117,19 @@ def test_a_body_that_arrives_in_parts_is_answered_once_it_is_complete() -> None:
     run(scenario)
 
 
+def test_a_client_that_expects_100_continue_is_asked_for_its_body_once() -> None:
+    async def scenario(site: Site) -> None:
+        request = post(b"first second", headers=b"expect: 100-continue\r\n")
+        caller = await site.connect()
+        for _ in range(2):  # the connection is kept
+            assert await caller.send(request[:-12]) == b"HTTP/1.1 100 \r\n\r\n"
+            assert await caller.send(request[-12:-6]) == b""
+            assert (await caller.send(request[-6:])).endswith(b"\r\n\r\nfirst second")
+        assert (await caller.send(request)).startswith(b"HTTP/1.1 200")
+
+    run(scenario)
+
+
 @pytest.mark.parametrize(("size", "status"), [(ADMIN_BODY_BYTES_MAX, b"200"), (ADMIN_BODY_BYTES_MAX + 1, b"413")])
 def test_a_body_is_accepted_up_to_the_limit(size: int, status: bytes) -> None:
     async def scenario(site: Site) -> None:

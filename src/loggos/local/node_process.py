@@ -134,7 +134,7 @@ class NodeProcess:
         node.member.may_start_empty = not await has_retired_log(self._env.disk)
         refused = lambda: node.member.metrics.count("console_connections_refused")
         gateway = Gateway(node)
-        admin = HttpServer(admin_pages(node), limits.admin, refused, OriginCheck(self.config), gateway)
+        admin = HttpServer(admin_pages(node), limits.admin, refused, OriginCheck(self.config), gateway, clock=self._env.clock)
         admin.zookeeper_port = self.config.ports.zookeeper
         if self.config.address and self.config.security.secrets:
             self._env.spawner.spawn(AddressWatch(node.member, self.configured_address, self._on_moved).run(), "addresses")

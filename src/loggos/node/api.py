@@ -112,4 +112,4 @@ def error_response(error: Exception, statuses: Statuses) -> HttpResponse:
     content = {"error": str(error)}
     if isinstance(error, ApiError) and error.code is not None:
         content["code"] = error.code
-    return HttpResponse(JSON, msgspec.json.encode(content) + b"\n", status)
+    return HttpResponse(JSON, msgspec.json.encode(content) + b"\n", status, allow="POST" if status == 405 else "")

@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from email.utils import formatdate
 from typing import Final, NamedTuple, Protocol, cast
 
 import h11
 
-from loggos.base.interfaces import Network, Server, Spawner
+from loggos.base.interfaces import Clock, Network, Server, Spawner
 from loggos.base.limits import ADMIN_CONNECTIONS_MAX, ADMIN_DEADLINE_MS
 from loggos.base.lingering import linger
 from loggos.base.stopping import HTTP_REQUESTS_S, wait_until
@@ -39,6 +40,7 @@ class HttpResponse(NamedTuple):
     content_type: str
     body: bytes
     status: int = 200
+    allow: str = ""  # the supported methods, which a response with the status 405 must name
 
 
 class HttpRequest(NamedTuple):
@@ -123,10 +125,16 @@ class _Connection(asyncio.Protocol):
                 if event in (h11.NEED_DATA, h11.PAUSED):
                     break
                 self._on_event(event)
+            if self._http.they_are_waiting_for_100_continue:
+                self._ask_for_body()
         except h11.RemoteProtocolError as error:
             self._is_invalid = True
             self._refuse(error.error_status_hint or 400, str(error))
             error.__traceback__ = None  # one of h11's frames refers to the error, which makes a reference cycle
+
+    def _ask_for_body(self) -> None:
+        assert self._transport is not None
+        self._transport.write(self._http.send(h11.InformationalResponse(status_code=100, headers=[])) or b"")
 
     def _on_event(self, event: object) -> None:
         if isinstance(event, h11.Request):
@@ -188,7 +196,7 @@ class _Connection(asyncio.Protocol):
             self._known_credentials = request.authorization
             self._send_and_continue(response)
         else:
-            self._send(response.status, response.content_type, response.body, with_body=request.method != "HEAD")
+            self._send(response, with_body=request.method != "HEAD")
 
     def _send_and_continue(self, response: HttpResponse) -> None:
         assert self._transport is not None
@@ -197,7 +205,7 @@ class _Connection(asyncio.Protocol):
         if self._transport.get_write_buffer_size():  # The client sends requests without reading the responses.
             self._transport.abort()
             return
-        headers = [("content-type", response.content_type), ("content-length", str(len(response.body)))]
+        headers = self._headers(response)
         events = (h11.Response(status_code=response.status, headers=headers), h11.Data(data=response.body), h11.EndOfMessage())
         self._transport.write(b"".join([self._http.send(event) or b"" for event in events]))
         self._http.start_next_cycle()
@@ -217,18 +225,26 @@ class _Connection(asyncio.Protocol):
         origins = self._server.origins
         return origins.rejection_reason(headers.get(b"host", ""), headers.get(b"origin"), None) if origins and is_browser else ""
 
-    def _send(self, status: int, content_type: str, body: bytes, *, with_body: bool) -> None:
-        headers = [("content-type", content_type), ("content-length", str(len(body))), ("connection", "close")]
-        if status == 401:
+    def _headers(self, response: HttpResponse) -> list[tuple[str, str]]:
+        headers = [("content-type", response.content_type), ("content-length", str(len(response.body)))]
+        if self._server.clock is not None:
+            headers.append(("date", formatdate(self._server.clock.wall_ms() / 1000, usegmt=True)))
+        if response.allow:
+            headers.append(("allow", response.allow))
+        if response.status == 401:
             headers.append(("www-authenticate", 'Basic realm="Loggos", charset="UTF-8"'))
-        head = self._http.send(h11.Response(status_code=status, headers=headers)) or b""
-        rest = (self._http.send(h11.Data(data=body)) or b"") if with_body else b""
+        return headers
+
+    def _send(self, response: HttpResponse, *, with_body: bool) -> None:
+        headers = [*self._headers(response), ("connection", "close")]
+        head = self._http.send(h11.Response(status_code=response.status, headers=headers)) or b""
+        rest = (self._http.send(h11.Data(data=response.body)) or b"") if with_body else b""
         self._close(head + rest)
 
     def _refuse(self, status: int, reason: str) -> None:
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             is_head = self._request is not None and self._request.method == b"HEAD"  # h11 raises if its response has a body
-            self._send(status, _TEXT, f"{reason}\n".encode(), with_body=not is_head)
+            self._send(HttpResponse(_TEXT, f"{reason}\n".encode(), status), with_body=not is_head)
         else:
             self._close(b"")
 
@@ -248,7 +264,7 @@ class HttpServer:
     """An HTTP server that serves `pages` by path. A path that ends with a slash, except "/", also serves everything below it.
 
     `on_refused()` is called for each connection that is closed because of the connection limit. `protocol` names the server in
-    the audit log.
+    the audit log. `clock` gives the Date header of each response.
     """
 
     def __init__(
@@ -261,7 +277,9 @@ class HttpServer:
         *,
         protocol: str = "console",
         keeps_alive: bool = False,
+        clock: Clock | None = None,
     ) -> None:
+        self.clock = clock
         self.protocol = protocol
         self.keeps_alive = keeps_alive
         self.gate = gate
@@ -284,7 +302,7 @@ class HttpServer:
         """Return the requested page, or an error if the method or the path is not supported."""
         page = self.page(request.path)
         if request.method not in ("GET", "HEAD"):
-            return HttpResponse(_TEXT, b"only GET and HEAD are supported\n", 405)
+            return HttpResponse(_TEXT, b"only GET and HEAD are supported\n", 405, allow="GET, HEAD")
         if page is None:
             return HttpResponse(_TEXT, f"no such page; the pages are {' '.join(sorted(self.pages))}\n".encode(), 404)
         return page(request)

@@ -78,7 +78,9 @@ class FleetApiServer:
         self._calls = 0
         self._changes = 0  # the calls among them that a client cannot always repeat
         origins = OriginCheck(context.config)
-        self._http = HttpServer({}, CONNECTIONS_MAX, origins=origins, gate=self, protocol=PROTOCOL, keeps_alive=True)
+        self._http = HttpServer(
+            {}, CONNECTIONS_MAX, origins=origins, gate=self, protocol=PROTOCOL, keeps_alive=True, clock=context.env.clock
+        )
         self._http.zookeeper_port = context.config.ports.zookeeper
 
     async def listen(self, port: int) -> str:
