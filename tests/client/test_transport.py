@@ -25,13 +25,14 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
         status = 200
+        body = json.dumps({"error": "no leader", "agents": self.server.agents, "token_file": ""}).encode()
         if not self.path.endswith("/hello"):
             self.server.callers.append(self)
             status = self.server.status
+            body = self.server.body or body
         if status is HANGS_UP:
             self.close_connection = True
             return
-        body = json.dumps({"error": "no leader", "agents": self.server.agents, "token_file": ""}).encode()
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))
@@ -44,9 +45,9 @@ class Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def serve():
-    def start(status, agents=()):
+    def start(status, agents=(), body=b""):
         server = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
-        vars(server).update(status=status, agents=agents, callers=[], address=f"127.0.0.1:{server.server_port}")
+        vars(server).update(status=status, agents=agents, body=body, callers=[], address=f"127.0.0.1:{server.server_port}")
         threading.Thread(target=server.serve_forever, args=(0.005,), daemon=True).start()
         stack.callback(server.shutdown)
         return server
@@ -81,6 +82,25 @@ def test_the_error_gives_each_reason_once(serve, client):
     addresses = [serve(503).address, serve(503).address]
     with pytest.raises(ConnectError, match=f"{','.join(addresses)}: no leader"):
         client(addresses).call("change")
+
+
+@both_clients
+@pytest.mark.parametrize("body", [b"<h1>Blocked</h1>", b'["Blocked"]', b'{"error": {"text": "Blocked"}}', b'"Blocked \xff"'])
+def test_an_error_that_is_labelled_as_json_but_is_not_from_a_node_is_quoted(serve, client, body):
+    with pytest.raises(AdminError, match="Blocked"):
+        client([serve(403, body=body).address]).call("change")
+
+
+@both_clients
+def test_a_success_with_invalid_json_has_an_unknown_outcome(serve, client):
+    with pytest.raises(OutcomeUnknown, match="responded to change with invalid JSON, '<h1>Sign in</h1>'"):
+        client([serve(200, body=b"<h1>Sign in</h1>").address]).call("change")
+
+
+def test_a_get_with_invalid_json_goes_to_the_next_node(serve):
+    addresses, failures = [serve(200, body=b"<h1>Sign in</h1>").address, serve(200).address], {}
+    assert Transport(None).request(addresses, "/status", None, 60, failures).address == addresses[1]
+    assert failures == {addresses[0]: "invalid JSON in the response"}
 
 
 def test_a_get_without_a_response_goes_to_the_next_node(serve):

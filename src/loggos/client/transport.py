@@ -34,6 +34,8 @@ NOT_READY: Final = 503  # the node did nothing, so another one can be asked
 RESPONSE_ERRORS: Final = (OSError, http.client.HTTPException, msgspec.MsgspecError, ValueError)
 PAGE_BYTES_MAX: Final = 1 << 20  # the status of a cluster of 255 nodes takes 20 KB
 IDLE_CONNECTIONS_MAX: Final = 6  # for each node: about as many reads as one page of the console runs at once
+_EXCERPT_BYTES: Final = 300  # how much of an unexpected response an error quotes
+_INVALID_JSON: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 Failures = dict[str, str]  # why a node did not serve, by address
 Greeting = Callable[[HTTPConnection], str]  # runs on a fresh connection, and returns the Authorization header for that node
 
@@ -46,6 +48,15 @@ class CodedMessage(str):
     """The message of an error whose response names a code, which may be one of a later release."""
 
     code: str
+
+
+class _InvalidJsonError(OutcomeUnknown):
+    """A response reports success, but its body cannot be decoded."""
+
+
+class _ErrorBody(msgspec.Struct):
+    error: str
+    code: str = ""
 
 
 class Reply(NamedTuple):
@@ -93,11 +104,11 @@ class Transport:
             authorization = self._greeted.get(address, self.authorization)
             try:
                 status, content = exchange(connection, path, body, authorization, timeout_s, idle.idle_s_max)
-            except OutcomeUnknown:
+            except OutcomeUnknown as error:
                 connection.close()
                 if body is not None:
                     raise
-                failures[address] = "no response"
+                failures[address] = "invalid JSON in the response" if isinstance(error, _InvalidJsonError) else "no response"
                 continue
             except BaseException:  # such as Ctrl-C, when a response is still to come
                 connection.close()
@@ -185,15 +196,28 @@ def exchange(
     if data.startswith(b"This port requires TLS") and response.status == http.client.BAD_REQUEST:
         return http.client.UNAUTHORIZED, f"cannot connect to {connection.host}:{connection.port}: {NEEDS_PROFILE}"
     is_json = response.getheader("content-type") == "application/json"
-    if response.status == http.client.OK:
+    if response.status != http.client.OK:
+        return response.status, _error_message(data) if is_json else _excerpt(data)
+    try:
         return response.status, msgspec.json.decode(data) if is_json else data
-    text = data[:300].decode(errors="replace").strip()
-    if not is_json:
-        return response.status, text
-    content = msgspec.json.decode(data)
-    message = CodedMessage(content.get("error", text))
-    message.code = content.get("code", "")
-    return response.status, message
+    except _INVALID_JSON:
+        problem = f"{connection.host}:{connection.port} responded to {route} with invalid JSON, {_excerpt(data)!r}"
+        raise _InvalidJsonError(f"{problem}: check that this is a node, and that no proxy changes its responses") from None
+
+
+def _error_message(data: bytes) -> str:
+    """Return the message in a node's JSON error. Anything else, such as a proxy's error page, is returned as text."""
+    try:
+        content = msgspec.json.decode(data, type=_ErrorBody)
+    except _INVALID_JSON:
+        return _excerpt(data)
+    message = CodedMessage(content.error)
+    message.code = content.code
+    return message
+
+
+def _excerpt(data: bytes) -> str:
+    return data[:_EXCERPT_BYTES].decode(errors="replace").strip()
 
 
 def describe_failures(failures: Failures) -> str:
