@@ -43,7 +43,8 @@ class LaggingNode(AccessControl):
 def server_of(node, routes, machine=None):
     security = SimpleNamespace(names=(), secrets="")
     config = SimpleNamespace(http_names=(), ports=Ports(), host="localhost", security=security, peer_addresses=dict)
-    context = SimpleNamespace(config=config, env=SimpleNamespace(spawner=None), access=node, log=node, machine=machine)
+    env = SimpleNamespace(spawner=None, clock=None)
+    context = SimpleNamespace(config=config, env=env, access=node, log=node, machine=machine)
     return FleetApiServer(context, routes, Path())
 
 
