@@ -34,6 +34,8 @@ def _ms(seconds: float) -> str:
 def cells(view: DatabaseView) -> list[str]:
     """Return a database's row in `db ls`, with a cell for each of COLUMNS."""
     primary = f"node {view.primary.node}" if view.primary else "none"
+    if view.primary and view.primary.is_unsupervised:
+        primary += " (does not report)"
     backup = _moment(view.archive.base_backup_ms) if view.has_archive else ""
     if view.has_archive and view.archive.failure:
         backup += " (the archive is failing)"

@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.events import NodeReplaced
+from loggos.cli import db_output
 from loggos.databases.postgres.status import view as database_view
 from loggos.fleet.managed.postgres.service import POSTGRES
 from loggos.operations.problems.databases import database_problems, waiting_problems
@@ -80,6 +81,21 @@ def test_a_waiting_replica_is_blamed_on_its_node_until_that_is_replaced():
     world.event(NodeReplaced(2))
     (found,) = waiting_problems(world.machine, world.workload())
     assert not found.causes and "--start-empty" in found.problem.cause
+
+
+def test_a_database_that_outlives_its_node_says_why_the_fleet_does_not_count_it():
+    world, _ = running()
+    before = database_view(world.machine, tree_of(HEALTHY), world.workload())
+    node = before.primary.node
+    assert f"node {node}" in db_output.cells(before)
+    assert not any("does not report" in notice for notice in before.notices)
+    world.silence(node)
+    world.run(4)
+    view = database_view(world.machine, tree_of(HEALTHY), world.workload())
+    assert view.state == "ready"
+    assert f"node {node} (does not report)" in db_output.cells(view)
+    (notice,) = [notice for notice in view.notices if "does not report" in notice]
+    assert notice.startswith(f"Node {node} does not report on its tasks, so `loggos status` does not count replica 0 as ready.")
 
 
 def finding(kind):

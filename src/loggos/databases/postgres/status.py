@@ -247,13 +247,14 @@ def _instance(fleet: FleetTables, scope: _Scope, name: str, replica: int) -> Ins
         return InstanceView(replica, task.node, state if fleet.is_visible(task) else "unknown")
     if member.role == "uninitialized":  # The instance has no data yet, even if Patroni still lists it as the synchronous standby.
         return InstanceView(replica, task.node, "starting")
+    is_unsupervised = not fleet.is_visible(task)
     if member_name(replica) == scope.leader and (member.role, member.state) == (PRIMARY, "running"):
-        return InstanceView(replica, task.node, member.state, PRIMARY, member.timeline)
+        return InstanceView(replica, task.node, member.state, PRIMARY, member.timeline, is_unsupervised=is_unsupervised)
     role = SYNC_STANDBY if member_name(replica) in scope.synchronous else STANDBY
     state = member.replication_state or ("not streaming" if member.state == "running" else member.state)
     written = scope.member(scope.leader).xlog_location
     lag_bytes = max(written - member.replay_lsn, 0) if written and member.replay_lsn else None
-    return InstanceView(replica, task.node, state, role, member.timeline, lag_bytes)
+    return InstanceView(replica, task.node, state, role, member.timeline, lag_bytes, is_unsupervised)
 
 
 def _state(view: DatabaseView, workload: Workload, scope: _Scope, wall_ms: int) -> str:

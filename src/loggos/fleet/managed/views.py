@@ -34,6 +34,7 @@ class InstanceView(msgspec.Struct, frozen=True):
     role: str = ""
     timeline: int = 0
     lag_bytes: int | None = None  # the primary's WAL that a standby has not replayed
+    is_unsupervised: bool = False  # It has a role, but its node does not report on it. PostgreSQL runs on without its node.
 
 
 class Activity(msgspec.Struct, frozen=True):
@@ -153,7 +154,14 @@ class DatabaseView(msgspec.Struct, frozen=True):
         rotation = ""
         if self.is_rotating:
             rotation = f"Its credentials are being rotated. `loggos db rotate {self.name}` shows the progress."
-        return tuple(filter(None, (*self.waiting, *self.warnings, *self.suspended, self.upgrade, rotation, self.unchecked)))
+        unsupervised = [
+            f"Node {each.node} does not report on its tasks, so `loggos status` does not count replica {each.replica} as ready. "
+            "The state shown here is what that replica last reported itself."
+            for each in self.instances
+            if each.is_unsupervised
+        ]
+        notices = (*unsupervised, *self.waiting, *self.warnings, *self.suspended, self.upgrade, rotation, self.unchecked)
+        return tuple(filter(None, notices))
 
     @property
     def primary(self) -> InstanceView | None:
