@@ -51,7 +51,9 @@ class RestoreSource:
     def report(self, restore: Restore) -> None:
         """Say up to when the databases and the files return, and warn of whatever will not work in the restored cluster."""
         for database, until_ms in restore.tail.until_ms.items():
-            warn(f"database {database} returns with its commits until about {format_time(until_ms)}")
+            # An idle database writes no WAL, so the store cannot show whether there were commits after this time.
+            until = format_time(until_ms)
+            warn(f"database {database} returns with its commits until about {until}. If it was idle after that, none are lost")
         if restore.tail.until_ms or restore.volumes_ms != restore.manifest.wall_ms:
             times = f"{format_time(restore.manifest.wall_ms)}, and volumes as of {format_time(restore.volumes_ms)}"
             warn(f"uploads and other files return as of {times}")

@@ -161,6 +161,7 @@ def test_a_restored_copy_and_its_original_never_mix(machine, tmp_path):
     second = machine("copy")
     copy = start(second, "--restore", folder)
     assert "database db returns with its commits until about" in second.errors.read_text()
+    assert "If it was idle after that, none are lost" in second.errors.read_text()
     assert copy.read(f"/postgres.db/1/wals/{segment(256)[:16]}/{segment(256)}.gz") == f"the WAL {segment(256)}".encode() * 500
     copy.await_shipped(segment(256))
     copy.archive(segment(257), content=b"of the copy")
