@@ -68,7 +68,7 @@ def test_a_peak_that_is_not_certain_raises_nothing_but_stops_lowering():
 
 
 def test_a_spike_is_recorded_once_and_its_ceiling_for_as_long_as_the_replica_lives():
-    sampler = Sampler(1)
+    sampler = Sampler(1, 10)
     tasks = [(Task(1, "it", 1, 1, TaskState.RUNNING, node=1), spec_of())]
     recorded = []
     for at_s, (peak, ceiling) in enumerate([(0, 0), (0, 0), (90, 95), (90, 95), (0, None)]):
@@ -194,7 +194,7 @@ def test_a_variable_can_set_a_program_s_own_limit():
 def test_a_program_that_is_killed_before_any_sample_gets_more_memory_once(table):
     """As in https://github.com/kubernetes/autoscaler/issues/1574 and 6236 (no advice), and 9521 (advice that feeds itself)."""
     spec = spec_of(table, memory="100MiB")
-    sampler = Sampler(1)
+    sampler = Sampler(1, 10)
     series = {}
     for number in range(30):
         usage = Usage(number, 0, 0, oom_kills=1, run_ms=200 * (table == "task"))

@@ -229,7 +229,7 @@ async def test_a_sample_has_the_requests_of_its_own_interval(agent):
     agent.spawn(proxy())
     for _ in range(3):
         await agent.settle()
-    sampler = Sampler(1)
+    sampler = Sampler(1, 10)
     rates = []
     for count in (0, *ANSWERED):
         answered += count

@@ -25,7 +25,7 @@ def replica(task, restarts=0, spec=None):
 
 
 def test_tasks_add_up_by_service_and_starting_does_not_count_as_serving():
-    sampler = Sampler(1)
+    sampler = Sampler(1, 10)
     first = sampler.sample(Readings(0, None, [replica(1), replica(2)], [Usage(1, 5_000, 10), Usage(2, 0, 10)], {}))
     assert Key("service", "api", "cpu") not in first.values
     tasks = [replica(1), replica(2, restarts=1), replica(3), replica(4, spec=batch("run-x", is_temporary=True))]
@@ -38,15 +38,24 @@ def test_tasks_add_up_by_service_and_starting_does_not_count_as_serving():
     assert (sample.serving_cpu[1], 2 in sample.serving_cpu, 3 in sample.serving_cpu) == (0.5, False, False)
 
 
+@pytest.mark.parametrize("span_s", [5, 10, 15])
+def test_rare_events_keep_their_number_if_a_reading_is_late(span_s):
+    """The store gives every sample the length of the interval, however long ago the previous reading was."""
+    sampler = Sampler(1, 10)
+    sampler.sample(Readings(0, None, [replica(1)], [Usage(1, 0, 1)], {}))
+    values = sampler.sample(Readings(span_s, None, [replica(1, restarts=1)], [Usage(1, 0, 1, oom_kills=1)], {})).values
+    assert [values[Key("service", "api", metric)] * 10 / 60 for metric in ("oom_kills", "restarts")] == [1, 1]
+
+
 def test_a_silent_runner_gives_no_cpu_rather_than_zero_or_a_spike():
-    sampler = Sampler(1)
+    sampler = Sampler(1, 10)
     for at_s, usage in enumerate(([Usage(1, 0, 1)], None, [Usage(1, 900_000, 1)])):
         sample = sampler.sample(Readings(10 * at_s, None, [replica(1)], usage, {}))
         assert Key("service", "api", "cpu") not in sample.values and not sample.serving_cpu
 
 
 def test_traffic_becomes_rates_and_the_latencies_of_the_interval():
-    sampler = Sampler(1)
+    sampler = Sampler(1, 10)
     sampler.sample(Readings(0, None, [], [], {"api": Traffic(100, 0, 0, {80: 100})}))
     sample = sampler.sample(Readings(10, None, [], [], {"api": Traffic(300, 10, 25_000_000, {80: 290, 90: 10})}))
     assert [sample.values[Key("service", "api", metric)] for metric in ("requests", "errors", "in_flight")] == [20, 1, 2.5]
@@ -55,7 +64,7 @@ def test_traffic_becomes_rates_and_the_latencies_of_the_interval():
 
 def test_a_queue_that_is_empty_is_recorded_as_0_and_that_of_an_older_proxy_not_at_all():
     busy = Traffic(100, 40, has_queue=True, arrived=120, refused=40, delayed=90, queued_us=80_000_000)
-    sampler = Sampler(1)
+    sampler = Sampler(1, 10)
     sampler.sample(Readings(0, None, [], [], {}))
     values = sampler.sample(Readings(10, None, [], [], {"busy": busy, "idle": Traffic(has_queue=True), "old": Traffic(9)})).values
     found = [[values.get(Key("service", name, metric)) for metric in QUEUE_METRICS] for name in ("busy", "idle", "old")]
@@ -63,7 +72,7 @@ def test_a_queue_that_is_empty_is_recorded_as_0_and_that_of_an_older_proxy_not_a
 
 
 def test_a_restart_of_the_data_process_is_a_gap_and_a_repeated_report_keeps_its_rate():
-    sampler = Sampler(1)
+    sampler = Sampler(1, 10)
     key = Key("topic", "orders", "records_in")
     reports = [(0, 50, 1), (1, 60, 1), (1, 60, 1), (3, 2, 2), (4, 5, 2)]
     readings = [Reading(at_s, {}, {key: count}, epoch) for at_s, count, epoch in reports]
@@ -88,7 +97,7 @@ def test_the_machine_is_read_from_proc_where_there_is_one(tmp_path):
 
 
 def test_the_first_requests_of_a_service_count_once():
-    sampler = Sampler(1)
+    sampler = Sampler(1, 10)
     readings = [{}, {"api": Traffic(50)}, {}, {"api": Traffic(50)}]
     samples = [sampler.sample(Readings(10 * position, None, [], [], traffic)) for position, traffic in enumerate(readings)]
     assert [sample.values.get(Key("service", "api", "requests")) for sample in samples] == [None, 5, None, None]

@@ -54,7 +54,7 @@ def recorded(tmp_path):
         requests = RecordedRequests()
         now_s = BEGAN_S + 10 * len(of_nodes[0]) + 1
         for node, additions in enumerate(of_nodes, 1):
-            store, sampler, traffic = HistoryStore(tmp_path / f"{node}.sqlite", 10), Sampler(node), Traffic()
+            store, sampler, traffic = HistoryStore(tmp_path / f"{node}.sqlite", 10), Sampler(node, 10), Traffic()
             sampler.sample(Readings(0, None, [], None, {"web": traffic}))
             for position, added in enumerate(additions):
                 traffic = traffic.plus(added)

@@ -119,7 +119,7 @@ class Recorder:
 
     async def _run(self) -> None:
         env = self._context.env
-        sampler = Sampler(self._context.config.id)
+        sampler = Sampler(self._context.config.id, self._sample_s)
         readings = await self._read()
         self._latest = (readings.at_s, sampler.sample(readings))
         while True:

@@ -59,10 +59,11 @@ class _Rates:
 
 
 class Sampler:
-    """Makes the samples of `node`. The first has no rates."""
+    """Makes the samples of `node`, one every `sample_s`. The first has no rates."""
 
-    def __init__(self, node: int) -> None:
+    def __init__(self, node: int, sample_s: int) -> None:
         self._node = str(node)
+        self._sample_s = sample_s
         self._last: Readings | None = None
         self._counted: set[str] = set()  # the services whose traffic an earlier reading had; that of others starts at 0
         self._host = _Rates()
@@ -80,6 +81,13 @@ class Sampler:
         self._counted.update(now.traffic)
         return Sample(dict(values), latency, serving_cpu, now.data is not None and now.data.has_lag, list(_near_limits(now)))
 
+    def _per_minute(self, count: int) -> float:
+        """Return the rate of rare events, such that a reader of the history can get their number back.
+
+        The store gives every sample the length of the interval, although a late reading makes the true span longer or shorter.
+        """
+        return 60 * count / self._sample_s
+
     def _add_reservations(self, values: dict[Key, float], now: Readings) -> None:
         held = [spec.resources for task, spec in now.tasks if task.state is not TaskState.ENDED]
         own = {
@@ -96,7 +104,7 @@ class Sampler:
             is_up = task.is_published if spec.kind is Kind.SERVICE else task.state is TaskState.RUNNING
             values[_key(spec, "replicas")] += is_up
             if last is not None and spec.kind is Kind.SERVICE:
-                values[_key(spec, "restarts")] += 60 * max(task.restarts - restarts.get(task.id, 0), 0) / (now.at_s - last.at_s)
+                values[_key(spec, "restarts")] += self._per_minute(max(task.restarts - restarts.get(task.id, 0), 0))
 
     def _add_usage(self, values: dict[Key, float], now: Readings) -> dict[int, float]:
         """Add the tasks' memory and CPU, and return the CPU of the replicas that served throughout."""
@@ -146,7 +154,7 @@ class Sampler:
             if one.dropped_lines > before.dropped_lines:
                 values[_key(spec, "dropped_lines")] += 1000 * (one.dropped_lines - before.dropped_lines) / span_ms
             if one.oom_kills > before.oom_kills:
-                values[_key(spec, "oom_kills")] += 60_000 * (one.oom_kills - before.oom_kills) / span_ms
+                values[_key(spec, "oom_kills")] += self._per_minute(one.oom_kills - before.oom_kills)
                 own["replica_memory"] = spec.resources.memory_mib * _MIB
             for metric, value in own.items():
                 values[_key(spec, metric)] = max(values[_key(spec, metric)], value)
