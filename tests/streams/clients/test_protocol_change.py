@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +24,8 @@ from tests.streams.kafka.raw import Raw
 from tests.streams.kafka.running import catch_up
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.process, pytest.mark.interop]
+# A signal cannot interrupt librdkafka, so a thread enforces the timeout.
+pytestmark = [pytest.mark.process, pytest.mark.interop, pytest.mark.timeout(method="thread")]
 TOPIC, BROKER, GROUP = 2, 4, 32
 HEARTBEAT = "consumer.heartbeat.interval.ms"
 DEADLINE_S = 120
@@ -71,6 +72,15 @@ def knows_topic(raw: Raw, name: str) -> bool:
     return bool(assignment and assignment.topic_partitions)
 
 
+def is_stable(servers: str, name: str) -> bool:
+    """Whether a broker lists the group as stable. A broker that a test has killed is skipped."""
+    for address in servers.split(","):
+        with suppress(ConnectionError), Raw(address) as raw:
+            if name in [group.group_id for group in raw.request("ListGroups", 4, {"states_filter": ["Stable"]}).groups]:
+                return True
+    return False
+
+
 def roll(servers: str, name: str, assignor: str, is_static: bool, midway: Callable[[], None] = lambda: None) -> None:
     """Restart two librdkafka consumers with the consumer protocol, one after the other, and then with the classic one."""
     members: dict[int, Consumer] = {}
@@ -91,16 +101,28 @@ def roll(servers: str, name: str, assignor: str, is_static: bool, midway: Callab
             on_lost=lambda _, given: lost.extend(given),
         )
 
+    def is_shared() -> bool:
+        return all(len(owned[number]) == 4 // len(members) for number in members)
+
+    def poll_until(is_done: Callable[[], bool], step: int) -> None:
+        deadline = time.monotonic() + DEADLINE_S
+        while True:
+            assert time.monotonic() < deadline, (step, owned)
+            for member in members.values():
+                message = member.poll(0.02)
+                assert message is None, message.error()
+                assert not owned[0] & owned[1] and not lost
+            if is_done():
+                return
+
     try:
         for step, protocol in enumerate(["classic"] * 2 + ["consumer"] * 2 + ["classic"] * 2):
             restart(step % 2, protocol)
-            deadline = time.monotonic() + DEADLINE_S
-            while any(len(owned[number]) != 4 // len(members) for number in members):
-                assert time.monotonic() < deadline, (step, owned)
-                for member in members.values():
-                    message = member.poll(0.02)
-                    assert message is None, message.error()
-                    assert not owned[0] & owned[1] and not lost
+            poll_until(is_shared, step)
+            # The other member may still have to join again. Closing it meanwhile can hang librdkafka for good:
+            # https://github.com/confluentinc/librdkafka/issues/4884
+            poll_until(lambda: is_stable(servers, name), step)
+            poll_until(is_shared, step)
             if step == 2:
                 midway()
                 for member in members.values():  # a member leaves only if it knows its coordinator when it is closed
