@@ -26,7 +26,8 @@ from tests.streams.clients.with_confluent import committed_offsets
 from tests.streams.clients.with_kafka_python import subscribe
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.process, pytest.mark.interop]
+# A signal cannot interrupt librdkafka, so a thread enforces the timeout.
+pytestmark = [pytest.mark.process, pytest.mark.interop, pytest.mark.timeout(method="thread")]
 DEADLINE_S = 120
 PARTITIONS = 4
 RECORDS = 200
