@@ -47,6 +47,16 @@ def test_rare_events_keep_their_number_if_a_reading_is_late(span_s):
     assert [values[Key("service", "api", metric)] * 10 / 60 for metric in ("oom_kills", "restarts")] == [1, 1]
 
 
+def test_an_oom_kill_is_counted_once_the_runner_answers_again():
+    sampler = Sampler(1, 10)
+    killed = [Usage(1, 0, 1, oom_kills=1)]
+    rates = []
+    for number, usage in enumerate([[Usage(1, 0, 1)], None, killed, None, killed]):
+        values = sampler.sample(Readings(10 * number, None, [replica(1)], usage, {})).values
+        rates.append(values.get(Key("service", "api", "oom_kills"), 0))
+    assert rates == [0, 0, 6, 0, 0]
+
+
 def test_a_silent_runner_gives_no_cpu_rather_than_zero_or_a_spike():
     sampler = Sampler(1, 10)
     for at_s, usage in enumerate(([Usage(1, 0, 1)], None, [Usage(1, 900_000, 1)])):

@@ -65,6 +65,7 @@ class Sampler:
         self._node = str(node)
         self._sample_s = sample_s
         self._last: Readings | None = None
+        self._last_with_usage: Readings | None = None  # a runner that is short of memory may miss a reading
         self._counted: set[str] = set()  # the services whose traffic an earlier reading had; that of others starts at 0
         self._host = _Rates()
         self._data = _Rates()
@@ -78,6 +79,8 @@ class Sampler:
         latency = self._add_traffic(values, now)
         values.update(self._data.values(now.data))
         self._last = now
+        if now.usage is not None:
+            self._last_with_usage = now
         self._counted.update(now.traffic)
         return Sample(dict(values), latency, serving_cpu, now.data is not None and now.data.has_lag, list(_near_limits(now)))
 
@@ -127,12 +130,12 @@ class Sampler:
         return {task.id: cores[task.id] for _, task, _ in usage if task.is_published and (task.id, task.restarts) in served}
 
     def _add_busiest(self, values: dict[Key, float], now: Readings, serving_cpu: Mapping[int, float]) -> None:
-        """Add the use of each workload's busiest replica, and its out-of-memory kills."""
-        last = self._last
-        if last is None or last.usage is None:
+        """Add the use of each workload's busiest replica, and its out-of-memory kills since the runner last answered."""
+        last = self._last_with_usage
+        if last is None:
             return
         span_ms = 1000 * (now.at_s - last.at_s)
-        earlier = {one.task: one for one in last.usage}
+        earlier = {one.task: one for one in last.usage or ()}
         for one, task, spec in _measured(now):
             before = earlier.get(task.id, Usage(task.id, 0, 0))
             if spec.is_temporary or before.run_ms:  # its end has been counted
