@@ -44,4 +44,5 @@ def test_a_site_comes_to_rest_after_its_first_backup(tmp_path):
 
     with local_site(tmp_path, base=reserved_base(3)) as site:
         site.apply("shop", SHOP)
+        wait_for(lambda: "monitor" in site.roles().values(), "the monitor, which starts with its first check", deadline_s=300)
         wait_for(is_at_rest, "a site at rest", deadline_s=300)
