@@ -206,6 +206,21 @@ def test_planned_changes_lose_no_write(tmp_path, program):
                 group.settled()
 
 
+@needs_redis
+def test_a_primary_hands_over_to_a_standby_that_has_only_just_become_ready(tmp_path):
+    """A rollout stops the primary as soon as the standby passes its check, which may be before the primary has asked it again."""
+    with running_group(tmp_path, REDIS) as group:
+        group.start(0)
+        group.put("a")
+        for primary, standby in (0, 1), (1, 0), (0, 1):
+            group.start(standby)
+            wait_for(lambda standby=standby: (report := group.report(standby)) and report.is_standby, "a standby", poll_s=0.005)
+            group.stop(primary)
+            assert "without a successor" not in (tmp_path / f"{primary}.log").read_text()
+        group.start(0)
+        assert (group.settled(), group.keys()) == (1, {"a"})
+
+
 def _sentinel_run(group, replica):
     with suppress(OSError):
         return exchange(group.sentinel(replica), lambda each: each.fields("INFO"))["run_id"]

@@ -13,11 +13,14 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from ssl import SSLContext
 from time import monotonic
+from typing import Final
 
 from loggos.databases.redis.connection import FAILURES, REPORT, WAKE, Connection
 from loggos.databases.redis.election import LEASE_S, InstanceState
 from loggos.databases.redis.instance import Member
 from loggos.databases.redis.pace import LATE_S, Pace
+
+REFRESH_S: Final = LEASE_S / 2  # A primary does not renew its lease while it waits.
 
 
 class Peers:
@@ -38,14 +41,20 @@ class Peers:
         volumes = {member.volume for member in self._members()}
         return [(asked_s, report) for asked_s, report in self._answers.values() if report.volume in volumes]
 
-    async def await_answers(self) -> None:
-        """Return once the requests of the round that has just begun are answered, or after LATE_S."""
+    async def refresh(self) -> None:
+        """Return once the members have answered the requests of a further round, or after REFRESH_S."""
+        self._pace.wake()
+        await self._pace.next_round()
+        await self.await_answers(REFRESH_S)
+
+    async def await_answers(self, timeout_s: float = LATE_S) -> None:
+        """Return once the requests of the round that has just begun are answered, or after `timeout_s`."""
         # Yield once, so that each `listen` task has begun its request of this round.
         await asyncio.sleep(0)
         if self._awaited:
             self._have_answered.clear()
             with suppress(TimeoutError):
-                async with asyncio.timeout(LATE_S):
+                async with asyncio.timeout(timeout_s):
                     await self._have_answered.wait()
 
     async def listen(self, replica: int) -> None:

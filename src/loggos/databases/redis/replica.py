@@ -125,6 +125,10 @@ class Replica:
         return [report for _, report in self.peers.answers]
 
     @property
+    def _has_standby(self) -> bool:
+        return any(other.is_standby for other in self._others)
+
+    @property
     def calm_step_s(self) -> float:
         """The time between two rounds while this launcher is settled."""
         if not all(other.is_settled for other in self._others):
@@ -427,7 +431,10 @@ class Replica:
 
     async def hand_over(self) -> None:
         """Have Sentinel promote a standby that has every write. The next step makes this one follow. Raises one of FAILURES."""
-        if not self.report.leads or not any(other.is_standby for other in self._others):
+        if self.report.leads and not self._has_standby:
+            # A rollout stops the primary as soon as a standby is ready, and the reports may be a round old.
+            await self.peers.refresh()
+        if not self.report.leads or not self._has_standby:
             raise RedisError("this instance is not a primary with a standby")
         await self._fence()
         record = self.volume.record
@@ -438,7 +445,7 @@ class Replica:
             return [other.volume for other in self._others if other.is_standby and other.position >= record.position]
 
         async def is_decided() -> bool:
-            return bool(caught_up_volumes()) or not any(other.is_standby for other in self._others)
+            return bool(caught_up_volumes()) or not self._has_standby
 
         await _until(is_decided, CATCH_UP_S)
         successors = [member for member in self.instance.others if member.volume in caught_up_volumes()]
