@@ -21,8 +21,8 @@ from importlib import import_module
 
 from loggos.base.moved_modules import MovedModuleFinder
 
-__version__ = "0.24.0"
-__released__ = "2026-12-31"  # the release date of this version; change both together
+__version__ = "0.25.0"
+__released__ = "2027-01-05"  # the release date of this version; change both together
 
 sys.meta_path.insert(0, MovedModuleFinder())
 

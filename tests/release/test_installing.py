@@ -8,7 +8,7 @@ from pathlib import Path
 
 import loggos
 
-LAST_RELEASED = (0, 23, 0)
+LAST_RELEASED = (0, 24, 0)
 
 
 def test_the_version_is_above_the_last_release() -> None:

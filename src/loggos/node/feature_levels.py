@@ -18,7 +18,7 @@ from typing import Final
 from loggos.base.errors import ConfigError, NotReadyError
 from loggos.base.ids import NodeId
 
-NEWEST_LEVEL: Final = 8
+NEWEST_LEVEL: Final = 9
 OLDEST_LEVEL: Final = 3
 NO_LEVEL: Final = 0  # before the first batch
 KNOWN_LEVELS: Final = range(OLDEST_LEVEL, NEWEST_LEVEL + 1)
