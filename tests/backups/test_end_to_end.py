@@ -172,7 +172,7 @@ def backed_up(tmp_path_factory):
     committed = []
     with running(root / "old", 3) as cluster, zookeeper(cluster) as client:
         fill(cluster)
-        first = loggos_json("backup", url, "--cluster", cluster.zookeeper)
+        first = loggos_json("backup", url, "--unencrypted", "--cluster", cluster.zookeeper)
         send(cluster, "plain", [b"d"])
         webhdfs(cluster, "PUT", "/later", "CREATE", b"second")
         client.create("/lock", ephemeral=True)
@@ -181,7 +181,7 @@ def backed_up(tmp_path_factory):
         write_to_all(undecided, b"undecided")
         with transactional_load(cluster, committed), connect(cluster.zookeeper) as holder, holder.lock("/locks/one"):
             acknowledged = len(committed)
-            second = loggos_json("backup", url, "--cluster", cluster.nodes[1]["zookeeper"])
+            second = loggos_json("backup", url, "--unencrypted", "--cluster", cluster.nodes[1]["zookeeper"])
         undecided.commit_transaction(DEADLINE_S)
         client.create("/after")
         token = lock_token(cluster)
@@ -307,7 +307,7 @@ def test_a_second_restore_onto_three_nodes_replicates_and_reuses_no_id_of_the_fi
         locations = lambda: webhdfs(cluster, "GET", "/large", "GETFILEBLOCKLOCATIONS").json()["BlockLocations"]["BlockLocation"]
         wait_for(lambda: all(len(block["names"]) == 3 for block in locations()))
         assert records(cluster, "single", 3) == [(0, 0, b"a"), (0, 1, b"b"), (0, 2, b"c")]
-        again = loggos_json("backup", backed_up.url, "--cluster", cluster.zookeeper)
+        again = loggos_json("backup", backed_up.url, "--unencrypted", "--cluster", cluster.zookeeper)
     assert again["read_bytes"] < len(LARGE) / 10  # the restored cluster continues the history of backups
     os.remove(f"{backed_up.url}/backups/{again['name']}.json")
 
@@ -339,7 +339,7 @@ def test_machines_that_join_a_restored_one_get_their_replicas(backed_up, tmp_pat
         check_transactions(cluster, backed_up)
         blocks = lambda machine: sorted(path.name for path in (machine.files.data / "data" / "blocks").glob("*"))
         wait_for(lambda: blocks(machines[0]) == blocks(machines[1]) == blocks(machines[2]) != [])
-        again = loggos_json("backup", str(tmp_path / "again"), "--profile", started["profile"])
+        again = loggos_json("backup", str(tmp_path / "again"), "--unencrypted", "--profile", started["profile"])
     assert (again["partitions"], again["blocks"]) == (backed_up.second["partitions"], backed_up.second["blocks"])
 
 
@@ -348,14 +348,15 @@ def test_a_secured_cluster_keeps_its_users_and_gets_another_ca(tmp_path):
     with secured_cluster(tmp_path / "old") as old:
         user = old.add_user("ann", (Operation.READ, ResourceType.TOPIC, "orders"))
         user.save(tmp_path / "ann.profile")
-        assert "may not use" in error_line("backup", str(url), "--profile", str(tmp_path / "ann.profile"), code=1)
+        refusal = error_line("backup", str(url), "--unencrypted", "--profile", str(tmp_path / "ann.profile"), code=1)
+        assert "may not use" in refusal
         keeper = old.add_user("keeper", roles=("admin",))
         grants = old.api.call("grants/list")
-        loggos("backup", str(url), "--profile", old.admin_path)
+        loggos("backup", str(url), "--unencrypted", "--profile", old.admin_path)
     stored = b"".join(path.read_bytes() for path in url.rglob("*") if path.is_file())
     assert b"keeper" in stored and b"PRIVATE KEY" not in stored and keeper.secret.encode() not in stored
     assert Repository(str(url)).manifest().is_enforced
-    loggos("restore", str(url), "--data", str(tmp_path / "new"), "--nodes", "1")
+    loggos("restore", str(url), "--without-secrets", "--data", str(tmp_path / "new"), "--nodes", "1")
     with secured_cluster(tmp_path / "new") as new:
         assert new.admin.ssl_context().get_ca_certs(True) != old.admin.ssl_context().get_ca_certs(True)
         as_keeper = replace(new.admin, user="keeper", secret=keeper.secret)

@@ -54,7 +54,7 @@ def site(tmp_path_factory):
         site.upload["UploadId"] = s3.create_multipart_upload(**site.upload)["UploadId"]
         site.part = {"PartNumber": 1, "ETag": s3.upload_part(PartNumber=1, Body=b"part", **site.upload)["ETag"]}
         site.url = str(folder / "backups")
-        loggos("backup", site.url, LOGGOS_CLUSTER=site.hosts)
+        loggos("backup", site.url, "--unencrypted", LOGGOS_CLUSTER=site.hosts)
         yield site
 
 

@@ -69,10 +69,10 @@ def test_every_command_reports_an_incomplete_backup_alike(tmp_path):
     with running_fleet(1, secure=True) as fleet:
         fleet.cli("fleet", "apply", "--detach", cwd=tmp_path)
         fleet.ready("store")
-        by_hand = fleet.cli("backup", url, "--json", check=False)
+        by_hand = fleet.cli("backup", url, "--unencrypted", "--json", check=False)
         [warning] = json.loads(by_hand.stdout)["warnings"]
         assert "backup_incomplete" in fleet.cli("status", "--json", check=False).stdout
-        first = fleet.cli("backup", "schedule", url, "--every=1d", check=False)
+        first = fleet.cli("backup", "schedule", url, "--unencrypted", "--every=1d", check=False)
         assert "is stored, but incomplete" in first.stdout
         requested = fleet.cli("backup", "schedule", "run", "--json", check=False)
         assert json.loads(requested.stdout)["schedules"][0]["warnings"] == [warning]

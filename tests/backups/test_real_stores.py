@@ -179,7 +179,7 @@ def test_the_commands_back_up_and_restore_over_a_failing_network(server, relay, 
     with running(tmp_path / "old", 1) as cluster:
         webhdfs(cluster, "PUT", "/file", "CREATE", DATA * 7)
         relay.faults += [("cut", 3_000_000)] * 3
-        assert b"Traceback" not in loggos("backup", url, "--cluster", cluster.zookeeper, **variables).stderr
+        assert b"Traceback" not in loggos("backup", url, "--unencrypted", "--cluster", cluster.zookeeper, **variables).stderr
     relay.faults += [("cut", 3_000_000)] * 3
     loggos("restore", url, "--data", str(tmp_path / "new"), "--nodes", "1", **variables)
     assert not relay.faults

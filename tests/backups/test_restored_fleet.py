@@ -69,7 +69,7 @@ def former(tmp_path_factory):
         wait_for(lambda: effects.exists() and "1 correct horse" in effects.read_text())
         admin(root / "data/admin.profile").call("settings/put", kind="alert", name="ops", value={}, secret="")
         wait_for((root / "data/node1/monitor.log").exists, "the start of the monitor")
-        fleet.cli("backup", str(root / "plain"))
+        fleet.cli("backup", str(root / "plain"), "--unencrypted")
         fleet.cli("backup", str(root / "encrypted"), "--passphrase-file=-", input="battery staple\n")
     secrets = next((root / "data").rglob("authorities.json")).parent
     return SimpleNamespace(root=root, plain=str(root / "plain"), url=str(root / "encrypted"), effects=effects, secrets=secrets)
@@ -96,9 +96,15 @@ def test_a_saved_secrets_directory_brings_the_secret_back(former, tmp_path, is_i
         wait_for(lambda: "1 correct horse" in former.effects.read_text())
 
 
-def test_a_plain_backup_has_no_key_and_its_restore_says_so(former, tmp_path):
+def test_a_plain_backup_has_no_key_and_its_restore_stops_until_the_secrets_are_given_up(former, tmp_path):
     assert not Repository(former.plain).manifest().sealing_keys
-    assert b"no key for the secret db" in loggos("restore", former.plain, f"--data={tmp_path}").stderr
+    restore = ("restore", former.plain, f"--data={tmp_path / 'data'}")
+    refusal = loggos(*restore, code=2).stderr.decode()
+    assert all(each in refusal for each in ("secret db", "--saved-secrets DIR", "--without-secrets"))
+    with machine_at(tmp_path / "machine") as machine:
+        assert "--without-secrets" in machine.refused("init", "--restore", former.plain, code=2)
+    assert not [path for path in tmp_path.rglob("*") if path.is_file() and path.suffix != ".lock"]
+    assert b"secret db" in loggos(*restore, "--without-secrets").stderr
 
 
 def test_a_user_who_may_only_back_up_gets_no_key(tmp_path):
@@ -106,7 +112,10 @@ def test_a_user_who_may_only_back_up_gets_no_key(tmp_path):
     with running(tmp_path / "data", **PASSPHRASE) as fleet:
         fleet.cli("user", "add", "nightly", cwd=tmp_path)
         fleet.cli("grant", "nightly", "backup")
-        assert "lacks the key" in fleet.cli("backup", url, f"--profile={profile}").stderr
+        refused = fleet.cli("backup", url, f"--profile={profile}", check=False)
+        assert refused.returncode == 1 and "--without-secrets" in refused.stderr
+        assert not (tmp_path / "backups").exists()
+        fleet.cli("backup", url, f"--profile={profile}", "--without-secrets")
         with pytest.raises(AdminError, match="role admin"):
             admin(profile).call("backup/keys", name=admin(profile).call("backup/begin", location=url)["name"])
     assert not Repository(url, passphrase="battery staple").manifest().sealing_keys
@@ -175,9 +184,9 @@ def test_an_application_is_rehearsed_and_restored_without_running_a_pending_rele
         deploy(f"echo second >> {effects}; exec sleep 600")
         wait_for(effects.exists)
         deploy(f"echo third >> {effects}")
-        fleet.cli("backup", url)
-    loggos("restore", url, f"--data={tmp_path / 'restored'}", "--nodes=1")
-    loggos("restore", url, f"--data={tmp_path / 'rehearsal'}", "--nodes=1", "--rehearsal")
+        fleet.cli("backup", url, "--passphrase-file=-", input="battery staple\n")
+    loggos("restore", url, f"--data={tmp_path / 'restored'}", "--nodes=1", **PASSPHRASE)
+    loggos("restore", url, f"--data={tmp_path / 'rehearsal'}", "--nodes=1", "--rehearsal", **PASSPHRASE)
     effects.unlink()
     with running(tmp_path / "rehearsal") as fleet:
         for route in ("app.revert", "app.stop"):

@@ -3,6 +3,7 @@
 import shutil
 from datetime import UTC, datetime
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -15,7 +16,7 @@ from loggos.base.errors import ConfigError
 
 DAY_MS = 24 * HOUR_MS
 START_MS = int(datetime(2026, 10, 20, 2, tzinfo=UTC).timestamp() * 1000)
-NIGHTLY = Schedule(location="/b", cron="0 2 * * *", created_ms=START_MS)
+NIGHTLY = Schedule(location="/b", cron="0 2 * * *", is_encrypted=True, created_ms=START_MS)
 EMPTY = Status(location="/b")
 BACKUP, VERIFY, PRUNE = Step.BACKUP, Step.VERIFY, Step.PRUNE
 
@@ -196,3 +197,11 @@ def test_a_backup_that_lacks_data_is_a_problem_until_the_next():
     assert [(each.kind, each.cause) for each in timeline.problems()] == [("backup_incomplete", "db is down")]
     timeline.run(DAY_MS)
     assert timeline.problems() == []
+
+
+def test_a_schedule_without_a_passphrase_is_a_problem_unless_its_owner_has_declined_one():
+    stored = msgspec.json.decode(b'{"location": "/b", "every_ms": 5400000, "keep": 0}', type=Schedule)
+    (found,) = backup_problems(destinations([], [stored], []), 0)
+    assert found.kind == "backup_unencrypted"
+    assert "`loggos backup schedule /b --every 90m --keep 0 --drill-every off --unencrypted`" in found.remedy
+    assert backup_problems(destinations([], [replace(stored, is_encryption_declined=True)], []), 0) == []

@@ -157,14 +157,14 @@ def test_machines_inherit_the_engine_from_the_cluster_and_from_its_backup(tmp_pa
         assert site.founder.process.wait(DEADLINE_S) == 2
         assert [member["node"] for member in site.members("ls")["members"]] == [2, 3]
         loggos("znode", "create", "/order", "paid", LOGGOS_PROFILE=site.profile)
-        loggos("backup", backups, LOGGOS_PROFILE=site.profile)
+        loggos("backup", backups, "--unencrypted", LOGGOS_PROFILE=site.profile)
         for machine in joiners:
             machine.kill()
             assert stored_engine(machine.files.data) == "raft"
         assert "engine raft, not paxos" in joiners[0].refused("init", "--consensus", "paxos", code=2)
         for engine, flags in (("raft", ()), ("paxos", ("--consensus", "paxos"))):
             machine = site.machine()
-            profile = machine.start("init", "--restore", backups, *flags)["profile"]
+            profile = machine.start("init", "--restore", backups, "--without-secrets", *flags)["profile"]
             assert loggos("znode", "get", "/order", LOGGOS_PROFILE=profile).stdout.strip() == b"paid"
             assert stored_engine(machine.files.data) == engine
             machine.kill()
@@ -237,7 +237,7 @@ def test_backup_and_restore_switch_the_engine_in_both_directions(tmp_path: Path)
             zxids[word] = write_everywhere(nodes[2], word)
             check_everywhere(nodes[1], *zxids)
             backups = f"{data}-backups"
-            loggos("backup", backups, "--cluster", nodes[0].address)
+            loggos("backup", backups, "--unencrypted", "--cluster", nodes[0].address)
     assert zxids["first"] < zxids["second"] < zxids["third"]
     loggos("restore", str(tmp_path / "second-backups"), "--data", str(tmp_path / "unasked"))
     assert stored_engine(tmp_path / "unasked" / "node1") == "raft"

@@ -134,7 +134,7 @@ def test_a_secured_cluster_and_its_backup_open(tmp_path, source, project, engine
     profile = (data / "admin.profile").read_bytes()
     assert json.loads((data / "node1/identity.json").read_bytes())["format"] == {"paxos": 2, "raft": 3}[engine]
     restored = tmp_path / "restored"
-    loggos("restore", str(backups), "--data", str(restored), "--nodes", "1")
+    loggos("restore", str(backups), "--without-secrets", "--data", str(restored), "--nodes", "1")
 
     new = command_line(LOGGOS_PROFILE=data / "admin.profile")
     with secured_node(data, base) as proxy:
@@ -145,7 +145,7 @@ def test_a_secured_cluster_and_its_backup_open(tmp_path, source, project, engine
             assert cli("fleet", "apply", project).count("unchanged, revision 1") == 2
         add_order(new, 2)
         assert orders(new) == ["1", "2"]
-        new("backup", backups)
+        new("backup", backups, "--unencrypted")
         new("backup", "verify", backups)
 
     new = command_line(LOGGOS_PROFILE=restored / "admin.profile")

@@ -96,7 +96,7 @@ def test_both_survive_restarts_and_the_loss_of_the_leader(tmp_path):
 def test_both_survive_backup_and_restore(tmp_path):
     with running(tmp_path / "old", 1) as cluster:
         fill(cluster.zookeeper)
-        loggos("backup", str(tmp_path / "backup"), "--cluster", cluster.zookeeper)
+        loggos("backup", str(tmp_path / "backup"), "--unencrypted", "--cluster", cluster.zookeeper)
     loggos("restore", str(tmp_path / "backup"), "--data", str(tmp_path / "new"), "--nodes", "1")
     with running(tmp_path / "new", 1) as cluster:
         check_quota_and_expiry(cluster.zookeeper)

@@ -10,6 +10,7 @@ from tests.docs.procedures.pages import printed
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1800)]
+PASSPHRASE = "in place of the one that a terminal is asked for"
 
 
 def progress(machine):
@@ -115,6 +116,8 @@ def test_a_backup_is_restored_on_fresh_machines(site):
     laptop = site.laptop
     url = "/mnt/backups/orders"
     laptop.run("loggos user add alice; loggos grant alice coordination /greeting")
+    a.variables["LOGGOS_BACKUP_PASSPHRASE"] = PASSPHRASE
+    laptop.variables["LOGGOS_BACKUP_PASSPHRASE"] = PASSPHRASE
     a.run(printed("loggos backup URL", URL=url))
     site.check()
     assert "is complete" in laptop.run(printed("loggos backup /mnt/backups/orders"))
@@ -128,6 +131,7 @@ def test_a_backup_is_restored_on_fresh_machines(site):
 
     site.nodes = [site.machine(number) for number in (4, 5, 6)]
     first, *others = site.nodes
+    first.variables["LOGGOS_BACKUP_PASSPHRASE"] = PASSPHRASE
     command = printed("loggos init --restore /mnt/backups/orders --install")
     assert printed("loggos init --restore URL", URL=url) in command
     for machine, join in zip(others, join_commands(first.start(command, until="loggos members ls")), strict=True):
@@ -161,9 +165,9 @@ def test_scheduled_backups_go_to_one_folder(site):
 
     local = "/var/lib/backups"
     b.run(f"mkdir {local}")
-    assert "nodes 2, 3:" in a.run(f"loggos backup schedule {local} 2>&1")
+    assert "nodes 2, 3:" in a.run(f"loggos backup schedule {local} --passphrase-file passphrase.txt 2>&1")
     assert re.search(r"nodes +1\n", b.run(printed("loggos backup schedule run")))
-    b.run(f"rmdir {local}; loggos backup /mnt/backups/once")
+    b.run(f"rmdir {local}; loggos backup /mnt/backups/once --unencrypted")
     b.run(printed("loggos backup dismiss URL", URL="/mnt/backups/once"))
 
 
@@ -172,6 +176,8 @@ def test_a_backup_is_restored_on_fixed_voters(site):
     for machine in site.nodes:
         machine.edit("/etc/loggos.toml", "[fleet]", "[security]\nanonymous_admin = true\n[fleet]")
         site.restart(machine)
+    a.variables["LOGGOS_BACKUP_PASSPHRASE"] = PASSPHRASE
+    site.laptop.variables["LOGGOS_BACKUP_PASSPHRASE"] = PASSPHRASE
     site.laptop.run(printed("loggos backup /mnt/backups/orders"))
     for machine in site.nodes:
         machine.cut_power()

@@ -142,8 +142,8 @@ def test_a_restored_cluster_serves_it_until_the_workload_is_removed(tmp_path):
         fleet.apply(service("a", "sleep", "600", bucket="pics", bucket_url="http://127.0.0.1", bucket_public=("",)))
         fleet.ready("a")
         fleet.cli("fs", "put", __file__, "/pics/a")
-        fleet.cli("backup", "create", str(tmp_path / "backups"))
-    fleet.cli("restore", str(tmp_path / "backups"), "--data", str(tmp_path / "second"), "--nodes", "1")
+        fleet.cli("backup", "create", str(tmp_path / "backups"), "--unencrypted")
+    fleet.cli("restore", str(tmp_path / "backups"), "--without-secrets", "--data", str(tmp_path / "second"), "--nodes", "1")
     with up(tmp_path / "second") as (_, _, fleet):
         fleet.ready("proxy")
         wait_for(lambda: fetch(fleet, "/pics/a")[0] == 200, "the public object")

@@ -68,7 +68,7 @@ def cut_the_power(guest):
 
 
 def add_backups(guest):
-    assert guest.json(f"{AS_ADMIN} loggos backup /srv/backups")["warnings"] == []
+    assert guest.json(f"{AS_ADMIN} loggos backup /srv/backups --unencrypted")["warnings"] == []
     guest.run("sudo " + printed("loggos backup schedule /mnt/backups/orders --passphrase-file passphrase.txt", orders="notes"))
     assert "notes.db: passed" in run(guest, "loggos backup drill")
     assert "passed at" in run(guest, "loggos backup")

@@ -58,8 +58,8 @@ def test_volumes_are_private_and_outlast_a_power_cut_and_a_restore(boot):
     guest.run("sudo loggos uninstall; sudo loggos init --install")
     wait_for_starts(guest, 3)
 
-    assert guest.json(f"{AS_ADMIN} loggos backup /srv/backups")["warnings"] == []
+    assert guest.json(f"{AS_ADMIN} loggos backup /srv/backups --unencrypted")["warnings"] == []
     guest.run(f"sudo loggos uninstall --purge --yes; test ! -e {VOLUMES}")
-    guest.run("sudo loggos init --install --restore /srv/backups")
+    guest.run("sudo loggos init --install --restore /srv/backups --without-secrets")
     wait_for_starts(guest, 4)
     assert guest.run(f"cat {VOLUMES}/shop.*/saved").split() == ["shop", "loggos-app-shop"]

@@ -105,7 +105,7 @@ def test_up_and_a_restore(tmp_path):
     backups = str(tmp_path / "backups")
     with local_cluster(tmp_path / "first") as (nodes, _):
         assert holders(nodes[0].address) == 1
-        loggos("backup", backups, "--cluster", nodes[0].address)
+        loggos("backup", backups, "--unencrypted", "--cluster", nodes[0].address)
     loggos("restore", backups, "--data", str(tmp_path / "restored"))
     with local_cluster(tmp_path / "restored") as (nodes, _):
         assert holders(nodes[0].address) == 1

@@ -238,7 +238,7 @@ def test_commands_find_the_ports_that_the_system_has_picked(tmp_path):
         loggos("topic", "send", "orders", "--value", "1", **cluster)
         loggos("fs", "put", str(log), "/", **cluster)
         assert b"/node.log" in loggos("run", "--", "loggos", "fs", "ls", "/", **cluster).stdout
-        loggos("backup", str(tmp_path / "backup"), **cluster)
+        loggos("backup", str(tmp_path / "backup"), "--unencrypted", **cluster)
 
 
 def test_a_node_from_a_zoo_cfg_takes_the_keys_of_its_toml_file(tmp_path):

@@ -154,7 +154,7 @@ def test_an_ensemble_switches_to_raft_and_keeps_it_through_a_recovery(tmp_path: 
         cluster.wait_serving()
         loggos("znode", "set", "/logged/m", "later", "--cluster", first.address)
         expected = dump(first.endpoint)["/logged/m"]
-        loggos("backup", tmp_path / "backup", "--cluster", first.address)
+        loggos("backup", tmp_path / "backup", "--unencrypted", "--cluster", first.address)
     (tmp_path / "node.toml").write_text(loggos(*first.words, "--print-config", "--ignore-zookeeper-data"))
     for node in nodes:
         (node.folder / "logs/loggos").rename(node.folder / "on-paxos")

@@ -200,8 +200,8 @@ def test_a_secure_cluster_starts_from_an_import_and_is_backed_up_and_restored(tm
             loggos("znode", "set", "/logged", name, profile)
             zxids.append(json.loads(loggos("znode", "get", "/logged", "--json", profile))["modified_zxid"])
             if name == "first":
-                loggos("backup", tmp_path / "backup", profile)
-                loggos("restore", tmp_path / "backup", "--data", tmp_path / "restored")
+                loggos("backup", tmp_path / "backup", "--unencrypted", profile)
+                loggos("restore", tmp_path / "backup", "--without-secrets", "--data", tmp_path / "restored")
     assert zxids[0] < zxids[1] < zxids[2]
 
 

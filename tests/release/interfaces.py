@@ -125,6 +125,7 @@ def observe(source: Path, script: str, folder: Path) -> Interface:
         (folder / name).write_text(text)
     command = [sys.executable, "-P", str(HERE / "observer.py"), script, str(reserved_base(2))]
     variables = environment(PYTHONPATH=str(source), HOME=str(folder), XDG_CONFIG_HOME=str(folder))
+    variables["LOGGOS_BACKUP_PASSPHRASE"] = "a passphrase for the script"
     return json.loads(subprocess.check_output(command, cwd=folder, env=variables, stdin=subprocess.DEVNULL))
 
 

@@ -152,7 +152,7 @@ COMMANDS = [
     "client-config curl",
     "client-config boto3 --cluster {zookeeper}",
     "access-key ls",
-    "backup {directory}/backup --console {console}",
+    "backup {directory}/backup --unencrypted --console {console}",
 ]
 
 

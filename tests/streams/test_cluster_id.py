@@ -79,7 +79,7 @@ def test_a_recovered_cluster_keeps_its_id_and_a_restored_one_gets_another(tmp_pa
             node.config.write_text(node.config.read_text() + "\n[security]\nanonymous_admin = true\n")
         recover_from_first_node(cluster)
         assert reported_ids(cluster) == {original}
-        loggos("backup", str(tmp_path / "backup"), "--cluster", cluster[1].address)
+        loggos("backup", str(tmp_path / "backup"), "--unencrypted", "--cluster", cluster[1].address)
     loggos("restore", str(tmp_path / "backup"), "--data", str(tmp_path / "copy"), "--nodes", "1")
     with running(tmp_path / "copy", 1) as copy:
         restored = AdminClient(copy.kafka).list_topics(timeout=DEADLINE_S).cluster_id

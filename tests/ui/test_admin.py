@@ -123,7 +123,7 @@ def test_a_backup_that_lacks_a_volume_is_shown_as_incomplete(tab, api):
 
 
 def test_a_backup_schedule_is_shown(tab, api):
-    schedule = Schedule(location=f"/{MARKUP}", every_ms=6 * 3_600_000)
+    schedule = Schedule(location=f"/{MARKUP}", every_ms=6 * 3_600_000, is_encryption_declined=True)
     row = {"kind": SCHEDULE, "name": row_name(schedule.location)}
     api.call("settings/put", value=schedule, secret='{"url": ""}', **row)
     expect(tab.visit("/backups", page=1).locator("tr", has_text="every 6 h")).to_contain_text(MARKUP)

@@ -41,7 +41,7 @@ def shop(live, tmp_path):
     live.cli("fleet", "start", "report")
     live.cli("fs", "put", str(SHOP / "README.md"), "/texts/")
     live.cli("job", "run", "sort", "--input", "loggos:///texts", "--output", "loggos:///sorted", cwd=tmp_path)
-    live.cli("backup", str(tmp_path / "backups"))
+    live.cli("backup", str(tmp_path / "backups"), "--unencrypted")
     with closing(live.cluster.connect(timeout=40)) as cluster:
         wait_for(lambda: Pointers(cluster).find("sales"), "the sales table")
         cluster.kazoo.Lock("/shop/restock", "warehouse").acquire()

@@ -42,8 +42,8 @@ class PassphraseError(BackupError):
     def needless(cls, what: str) -> PassphraseError:
         """Return the error for plain data with a passphrase."""
         return cls(
-            f"{what} is not encrypted: put encrypted backups into an empty folder. To use plain ones, "
-            "leave out --encrypt, --passphrase-file and LOGGOS_BACKUP_PASSPHRASE"
+            f"{what} is not encrypted: put encrypted backups into an empty folder, or add to the plain ones with "
+            "--unencrypted. To read plain ones, leave out --passphrase-file and LOGGOS_BACKUP_PASSPHRASE"
         )
 
 

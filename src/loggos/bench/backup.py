@@ -116,7 +116,7 @@ def _measure(system: System, home: Path, total_bytes: int, report: BenchReport) 
     variables = {"LOGGOS_PROFILE": str(home / "cluster/admin.profile"), "LOGGOS_BACKUP_PASSPHRASE": secrets.token_hex(16)}
     environment = child_environment() | variables
     servers = {_name(process, system.pid): Memory(process) for process in process_tree(system.pid)}
-    backup = _command([url, "--encrypt", "--json"], environment, servers.values())
+    backup = _command([url, "--json"], environment, servers.values())
     stored_bytes = json.loads(backup.output)["stored_bytes"]
     if stored_bytes < total_bytes:
         raise ClusterError(f"the backup has stored only {stored_bytes:,} of {total_bytes:,} bytes")

@@ -38,8 +38,8 @@ from loggos.cli.framework import (
     consensus_option,
 )
 from loggos.cli.partial_restore import AsOption, PathOption, TableOption, TopicOption, restore_selection, select
-from loggos.cli.passphrase import EncryptOption, PassphraseFileOption, open_repository
-from loggos.cli.restore_source import LatestOption, RehearsalOption, RestoreSource, SavedSecretsOption
+from loggos.cli.passphrase import PassphraseFileOption, UnencryptedOption, backup_passphrase, open_repository
+from loggos.cli.restore_source import LatestOption, RehearsalOption, RestoreSource, SavedSecretsOption, WithoutSecretsOption
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.protocols.api.security import SECURITY_CALLER
@@ -99,8 +99,11 @@ def create(
     admin: AdminOptions,
     url: Url,
     full: Annotated[bool, Option("--full", help="Read everything from the cluster, and repair damaged objects")] = False,
-    encrypt: EncryptOption = False,
     passphrase_file: PassphraseFileOption = None,
+    unencrypted: UnencryptedOption = False,
+    without_secrets: Annotated[
+        bool, Option("--without-secrets", help="Leave out the key of the secrets, which only an administrator may read")
+    ] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Back up the running cluster.
@@ -108,22 +111,21 @@ def create(
     The backup holds everything that was acknowledged before it began, except the logs of tasks. It stores only what the
     earlier backups at URL lack. If a database or volume cannot be saved, the rest is stored, and the exit code is 1.
 
+    It is encrypted under a passphrase, for which the command asks if none is given, and includes the key of the secrets.
+
     Example: loggos backup create /mnt/backups/loggos
     """
     from loggos.backups.capture.session import BackupSession
     from loggos.backups.capture.take_backup import take_backup
+    from loggos.backups.repository.repository import Repository
 
     with reported("backup", url, admin) as report, working() as progress:
-        repository = open_repository(url, passphrase_file, encrypt=encrypt)
-        session = BackupSession(admin.client())
+        repository = Repository(url, passphrase=backup_passphrase(url, passphrase_file, is_declined=unencrypted))
+        repository.check_passphrase()
+        session = BackupSession(admin.client(), omits_secrets=without_secrets)
         unwind_on_stop_signals()
         manifest, read_bytes, stored_bytes = take_backup(session, repository, progress, is_full=full)
         report.outcome = manifest.outcome
-    if repository.has_passphrase and manifest.is_secured and not manifest.sealing_keys:
-        warn(
-            "the backup lacks the key of the fleet's secrets, which nodes of release 0.8 or later give only to an administrator: "
-            "use `loggos backup schedule`, or keep a copy of a node's secrets directory"
-        )
     databases = []
     with suppress(LoggosError):  # the backup is stored regardless
         databases = [each for each in read_protections(admin.client()) if each.location == repository.location]
@@ -256,6 +258,7 @@ def restore(
     consensus: Annotated[str | None, consensus_option("that of --config, or the backup's with --data")] = None,
     passphrase_file: PassphraseFileOption = None,
     saved_secrets: SavedSecretsOption = None,
+    without_secrets: WithoutSecretsOption = False,
     rehearsal: RehearsalOption = False,
     latest: LatestOption = False,
     topic: TopicOption = None,
@@ -277,7 +280,7 @@ def restore(
     """
     from loggos.backups.partial_restore.source import BackupReader
 
-    is_whole = any((config, data, nodes, consensus, saved_secrets, rehearsal, latest))
+    is_whole = any((config, data, nodes, consensus, saved_secrets, without_secrets, rehearsal, latest))
     if selection := select(target, is_whole=is_whole, topic=topic, path=path, table=table):
         unwind_on_stop_signals()
         with working() as progress:
@@ -293,7 +296,7 @@ def restore(
             "name either a node's configuration with --config, or a directory for `loggos up` with --data. "
             "On a fresh machine, run `loggos init --restore URL`"
         )
-    source = RestoreSource(url, name, passphrase_file, saved_secrets, rehearsal, latest)
+    source = RestoreSource(url, name, passphrase_file, saved_secrets, rehearsal, latest, omits_secrets=without_secrets)
     _restore_whole(source, config, data, nodes or 3, consensus)
 
 

@@ -23,7 +23,7 @@ from loggos.cli.connection import AdminOptions
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import CommandGroup, JsonOption, command_group
 from loggos.cli.options import PERIOD_MS, as_typed
-from loggos.cli.passphrase import EncryptOption, PassphraseFileOption, schedule_passphrase
+from loggos.cli.passphrase import PassphraseFileOption, UnencryptedOption, backup_passphrase
 from loggos.operations.settings import VALUE_BYTES_MAX
 
 NIGHTLY: Final = "0 2 * * *"
@@ -57,7 +57,7 @@ class _ScheduleGroup(CommandGroup):
 
 schedule_app = command_group(
     "Let the cluster back itself up. `loggos backup schedule URL` is short for `loggos backup schedule set URL`.\n\n"
-    "Example: loggos backup schedule s3://bucket/loggos --encrypt",
+    "Example: loggos backup schedule s3://bucket/loggos",
     _ScheduleGroup,
 )
 
@@ -77,24 +77,24 @@ def set_schedule(
     stall_timeout: Annotated[
         int, PERIOD_MS.within("1s").option(help="End and retry a step without progress for so long")
     ] = as_typed("15m"),
-    encrypt: EncryptOption = False,
     passphrase_file: PassphraseFileOption = None,
+    unencrypted: UnencryptedOption = False,
     full: Full = False,
     no_wait: NoWait = False,
     as_json: JsonOption = False,
 ) -> None:
     """Create or replace the schedule for a location, and take the first backup.
 
-    The nodes first check that they can use the store. They keep the passphrase, and the store's credentials from this command's
-    environment, where no task can read them. If the first backup fails or is incomplete, the schedule stays, and the exit code
-    is 1.
+    The backups are encrypted under a passphrase, for which the command asks if none is given. The nodes first check that they
+    can use the store. They keep the passphrase, and the store's credentials from this command's environment, where no task can
+    read them. If the first backup fails or is incomplete, the schedule stays, and the exit code is 1.
 
-    Example: loggos backup schedule set /mnt/backups/loggos --every 6h --keep 28 --encrypt
+    Example: loggos backup schedule set /mnt/backups/loggos --every 6h --keep 28
     """
     schedule = replace(_parse_times(cron, zone, every, verify_every, stall_timeout), location=location_of(url))
     is_folder = schedule.location.startswith("/")
-    passphrase = schedule_passphrase(url, passphrase_file, encrypt=encrypt)
-    schedule = replace(schedule, is_encrypted=passphrase is not None)
+    passphrase = backup_passphrase(url, passphrase_file, is_declined=unencrypted)
+    schedule = replace(schedule, is_encrypted=passphrase is not None, is_encryption_declined=unencrypted)
     api = admin.client()
     if is_folder and api.profile is not None and api.profile.ssh and not Path(schedule.location).parent.is_dir():
         advice = "if it is a folder of the nodes, run this command as root on one of them"
@@ -195,8 +195,6 @@ def _warn_of_risks(schedule: Schedule, trial: Status) -> None:
         warn(f"not every node can use the store, so backups depend on the others: {reasons}")
     if any(each.is_on_data_disk for each in trial.checks.values()):
         warn(f"{schedule.location} is on the same disk as a node's data, and would be lost with it: is another disk mounted?")
-    if not schedule.is_encrypted:
-        warn("the backups are not encrypted, and cannot bring back secrets: for that, use --encrypt with an empty location")
 
 
 def _follow(client: ScheduleClient, schedule: Schedule, request: int | None, as_json: bool) -> None:

@@ -30,6 +30,7 @@ from loggos.cli.framework import PROFILE_VARIABLE, JsonOption, OptionGroup, YesO
 from loggos.cli.members_client import find_member
 from loggos.cli.options import confirm
 from loggos.cli.passphrase import PASSPHRASE_VARIABLE, PassphraseFileOption, read_passphrase
+from loggos.cli.restore_source import WithoutSecretsOption
 from loggos.client.membership import describe_loss, voter_warnings
 from loggos.client.resolver.target import CLUSTER_VARIABLE, resolve
 from loggos.local.remote import laptop, setup_plan
@@ -70,6 +71,7 @@ class ClusterOptions(OptionGroup):
         ""
     )
     passphrase_file: PassphraseFileOption = None
+    without_secrets: WithoutSecretsOption = False
     replace: Annotated[int | None, Option(metavar="NODE", min=1, help="The fresh machine takes this lost node's place")] = None
     accept_loss: Annotated[bool, Option("--accept-loss", help="Give up the data of which that node has the last copy")] = False
 
@@ -82,6 +84,8 @@ class ClusterOptions(OptionGroup):
             extras = set(EXTRAS)
         if self.passphrase_file and not self.restore:
             raise ConfigError("--passphrase-file needs the place of the backups: add --restore URL")
+        if self.without_secrets and not self.restore:
+            raise ConfigError("--without-secrets needs the place of the backups: add --restore URL")
         if self.restore and "://" not in self.restore and not self.restore.startswith("/"):
             raise ConfigError(f"--restore names a folder of the machines, so {self.restore!r} must be an absolute path or a URL")
         prefixes = _STORE_VARIABLES.get(self.restore.partition("://")[0], ())
@@ -92,7 +96,14 @@ class ClusterOptions(OptionGroup):
         if passphrase:
             secrets[PASSPHRASE_VARIABLE] = passphrase
         return SetupRequest(
-            self.name, self.advertise, frozenset(extras), self.restore, self.replace or 0, self.accept_loss, secrets
+            self.name,
+            self.advertise,
+            frozenset(extras),
+            self.restore,
+            self.replace or 0,
+            self.accept_loss,
+            secrets,
+            omits_secrets=self.without_secrets,
         )
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 from typer import Option
 
+from loggos.backups.messages import PassphraseError
 from loggos.base.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 PASSPHRASE_VARIABLE: Final = "LOGGOS_BACKUP_PASSPHRASE"
 _FILE_BYTES_MAX: Final = 4096
 
-EncryptOption = Annotated[bool, Option("--encrypt", help="Encrypt under a passphrase, and ask for one if none is given")]
+UnencryptedOption = Annotated[bool, Option("--unencrypted", help="Store the data in clear, and without the key of the secrets")]
 PassphraseFileOption = Annotated[
     Path | None,
     Option(
@@ -31,55 +32,72 @@ PassphraseFileOption = Annotated[
 ]
 
 
-def read_passphrase(file: Path | None, *, encrypt: bool = False) -> str | None:
-    """Return the passphrase from `file` or the environment. Without one, return None, or with `encrypt` ask for it twice.
-
-    Raises ConfigError if it is empty, so that a script with an unset variable does not back up in plain text.
-    """
+def read_passphrase(file: Path | None) -> str | None:
+    """Return the passphrase from `file` or the environment, or None if neither is given. Raises ConfigError if it is empty."""
     if file is not None:
         return _one_line(_read_text(file), "standard input" if str(file) == "-" else str(file))
     if PASSPHRASE_VARIABLE in os.environ:
         return _one_line(os.environ[PASSPHRASE_VARIABLE], PASSPHRASE_VARIABLE)
-    if not encrypt:
-        return None
-    passphrase = _ask("Passphrase: ", "--encrypt needs a passphrase")
-    if _ask("Repeat it: ", "--encrypt needs a passphrase") != passphrase:
-        raise ConfigError("the two passphrases differ: run the command again")
-    return passphrase
+    return None
 
 
-def open_repository(url: str, file: Path | None, *, encrypt: bool = False) -> Repository:
+def open_repository(url: str, file: Path | None) -> Repository:
     """Return the repository at `url`, and ask for its passphrase if it needs one. Raises ConfigError and BackupError."""
     from loggos.backups.repository.repository import Repository
     from loggos.backups.repository.repository_keys import is_encrypted
 
     repository = Repository(url, passphrase=read_passphrase(file))
-    if not repository.has_passphrase:
-        if is_encrypted(repository):
-            repository.use_passphrase(_ask("Passphrase: ", f"the repository {repository.location} needs its passphrase"))
-        elif encrypt:
-            repository.use_passphrase(read_passphrase(None, encrypt=True))
+    if not repository.has_passphrase and is_encrypted(repository):
+        repository.use_passphrase(_ask("Passphrase: ", f"the repository {repository.location} needs its passphrase"))
     if repository.has_passphrase:
         repository.check_passphrase()
     return repository
 
 
-def schedule_passphrase(url: str, file: Path | None, *, encrypt: bool) -> str | None:
-    """Like `read_passphrase`, but a terminal is also asked if the repository at `url` is encrypted."""
+def backup_passphrase(url: str, file: Path | None, *, is_declined: bool) -> str | None:
+    """Return the passphrase for new backups at `url`, or None if `--unencrypted` has declined one. Nothing is written.
+
+    A terminal is asked if no passphrase is given. Raises ConfigError off a terminal, and BackupError.
+    """
+    if is_declined:
+        if file is not None:
+            raise ConfigError("--unencrypted excludes --passphrase-file: leave one of them out")
+        return None
+    if passphrase := read_passphrase(file):
+        return passphrase
+    if not _is_terminal():
+        raise ConfigError(
+            f"a backup is encrypted, and needs a passphrase: give it with --passphrase-file or {PASSPHRASE_VARIABLE}. "
+            "To store your data in clear, and without the key of the secrets, add --unencrypted"
+        )
+    return _ask_for_store(url)
+
+
+def _ask_for_store(url: str) -> str:
+    """Ask for the passphrase of the backups at `url`. A new one is asked for twice, since nothing else would show a typo."""
     from loggos.backups.repository.repository import Repository
     from loggos.backups.repository.repository_keys import is_encrypted
     from loggos.backups.stores.store import StoreError
 
-    passphrase = read_passphrase(file, encrypt=encrypt)
-    if passphrase is None and sys.stdin is not None and sys.stdin.isatty():
-        with suppress(StoreError):  # perhaps only the nodes reach the store, and they check it in any case
-            if is_encrypted(Repository(url)):
-                return _ask("Passphrase: ", "the repository needs its passphrase")
+    with suppress(StoreError):  # perhaps only the nodes reach the store, and they check it in any case
+        repository = Repository(url)
+        if is_encrypted(repository):
+            return _ask("Passphrase: ", "the repository needs its passphrase")
+        if repository.all_names():
+            raise PassphraseError.needless(f"the repository {repository.location}")
+    print("Choose a passphrase, and keep it outside the cluster. Nothing can be restored without it.", file=sys.stderr)
+    passphrase = _ask("Passphrase: ", "a backup needs a passphrase")
+    if _ask("Repeat it: ", "a backup needs a passphrase") != passphrase:
+        raise ConfigError("the two passphrases differ: run the command again")
     return passphrase
 
 
+def _is_terminal() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty()
+
+
 def _ask(prompt: str, why: str) -> str:
-    if sys.stdin is None or not sys.stdin.isatty():
+    if not _is_terminal():
         raise ConfigError(f"{why}: give it with --passphrase-file or {PASSPHRASE_VARIABLE}")
     try:
         return _one_line(getpass.getpass(prompt), "the input")

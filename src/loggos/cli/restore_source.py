@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated
 
 from typer import Option
 
@@ -16,13 +16,14 @@ if TYPE_CHECKING:
     from loggos.backups.repository.verify_and_prune import Progress
     from loggos.backups.restore.from_backup import Restore
 
-_NAMES_SHOWN: Final = 5
-
 RehearsalOption = Annotated[bool, Option("--rehearsal", help="Restore a cluster that runs no workloads, alerts or schedules")]
 LatestOption = Annotated[bool, Option("--latest", help="With --backup, also restore the commits that have followed that backup")]
 SavedSecretsOption = Annotated[
     Path | None,
     Option("--saved-secrets", metavar="DIR", help="The former cluster's secrets directory, to decrypt the fleet's secrets"),
+]
+WithoutSecretsOption = Annotated[
+    bool, Option("--without-secrets", help="Restore a backup that lacks the key of its secrets, which are then lost")
 ]
 
 
@@ -36,6 +37,7 @@ class RestoreSource:
     saved_secrets: Path | None = None
     is_rehearsal: bool = False
     is_latest: bool = False
+    omits_secrets: bool = False
 
     def open(self, progress: Progress) -> Restore:
         """Read the backup's manifest, and return its restore. Raises BackupError and ConfigError."""
@@ -45,11 +47,20 @@ class RestoreSource:
         keys = saved_keys(self.saved_secrets) if self.saved_secrets is not None else []
         repository = open_repository(self.url, self.passphrase_file)
         return choose_restore(
-            repository, self.backup, progress, warn, keys=keys, is_rehearsal=self.is_rehearsal, is_latest=self.is_latest
+            repository,
+            self.backup,
+            progress,
+            warn,
+            keys=keys,
+            is_rehearsal=self.is_rehearsal,
+            is_latest=self.is_latest,
+            omits_secrets=self.omits_secrets,
         )
 
     def report(self, restore: Restore) -> None:
         """Say up to when the databases and the files return, and warn of whatever will not work in the restored cluster."""
+        from loggos.backups.restore.resealing import listed
+
         for database, until_ms in restore.tail.until_ms.items():
             # An idle database writes no WAL, so the store cannot show whether there were commits after this time.
             until = format_time(until_ms)
@@ -62,6 +73,4 @@ class RestoreSource:
         if self.is_rehearsal:
             warn("the cluster is a rehearsal: it runs no workloads, alerts or schedules, and no database's subscriptions or jobs")
         if names := restore.unreadable:
-            more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
-            what = ", ".join(names[:_NAMES_SHOWN]) + more
-            warn(f"the backup has no key for the {what}: set each again, or repeat the restore with --saved-secrets DIR")
+            warn(f"the backup has no key for the {listed(names)}: set each again, or repeat the restore with --saved-secrets DIR")

@@ -16,7 +16,7 @@ from loggos.cli.framework import JsonOption, OptionGroup, consensus_option
 from loggos.cli.init_cluster import StartOptions
 from loggos.cli.options import ConfigDirOption, listen_option
 from loggos.cli.passphrase import PassphraseFileOption
-from loggos.cli.restore_source import LatestOption, RehearsalOption, RestoreSource, SavedSecretsOption
+from loggos.cli.restore_source import LatestOption, RehearsalOption, RestoreSource, SavedSecretsOption, WithoutSecretsOption
 from loggos.local.node_files import NodeFiles
 from loggos.local.node_settings import MachineOptions
 
@@ -57,6 +57,7 @@ def init(
     latest: LatestOption = False,
     passphrase_file: PassphraseFileOption = None,
     saved_secrets: SavedSecretsOption = None,
+    without_secrets: WithoutSecretsOption = False,
     rehearsal: RehearsalOption = False,
     consensus: Annotated[str | None, consensus_option("paxos, or the backup's with --restore")] = None,
 ) -> None:
@@ -69,10 +70,11 @@ def init(
     """
     files, machine, start = setup.split()
     if restore is not None:
-        source = RestoreSource(restore, backup, passphrase_file, saved_secrets, rehearsal, latest)
+        source = RestoreSource(restore, backup, passphrase_file, saved_secrets, rehearsal, latest, omits_secrets=without_secrets)
         init_cluster.init_from_backup(files, name, machine, start, source, consensus)
     flags = {"--backup": backup, "--passphrase-file": passphrase_file, "--saved-secrets": saved_secrets, "--rehearsal": rehearsal}
     flags["--latest"] = latest
+    flags["--without-secrets"] = without_secrets
     if given := [flag for flag, value in flags.items() if value]:
         raise ConfigError(f"{given[0]} needs the place of the backups: add --restore URL")
     raise typer.Exit(init_cluster.init(files, name, machine, start, consensus))

@@ -143,7 +143,7 @@ def test_a_sink_continues_in_a_restored_cluster(tmp_path, name):
         client.topic(name).send_all([{"n": 0}])
         new_sink(client, name).run()
         client.topic(name).send_all([{"n": 1}])
-        run("backup", tmp_path / "backups", "--cluster", old.zookeeper)
+        run("backup", tmp_path / "backups", "--unencrypted", "--cluster", old.zookeeper)
     run("restore", tmp_path / "backups", "--data", tmp_path / "new", "--nodes", 1)
     with running(tmp_path / "new", 1) as new, connect(new.zookeeper) as client:
         assert column(client, name) == [0]

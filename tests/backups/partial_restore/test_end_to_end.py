@@ -101,7 +101,7 @@ def shop(tmp_path_factory):
         table = shop.catalog.create_table("edited", pa.schema([("id", pa.int64())]))
         table.append(pa.table({"id": [1, 2]}))
         table.delete("id = 1")
-        loggos("backup", shop.url, **shop.variables)
+        loggos("backup", shop.url, "--unencrypted", **shop.variables)
         producer.abort_transaction(DEADLINE_S)
         del producer
         yield shop

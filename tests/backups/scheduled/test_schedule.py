@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -26,7 +27,7 @@ from loggos.protocols.api.rights import Right
 from loggos.security.profile import load_profile
 from tests.backups.store_servers import S3Server, SftpServer
 from tests.chaos.volumes import small_volume
-from tests.cli.kit import environment, loggos
+from tests.cli.kit import environment, error_line, loggos
 from tests.security.secured import secured_cluster
 from tests.waiting import wait_for
 
@@ -108,9 +109,65 @@ def test_an_encrypted_schedule_keeps_the_verified_backup_and_continues_after_a_r
         expect_problems(restored)
 
 
+def test_a_schedule_without_a_passphrase_is_a_problem_until_either_remedy_is_followed(cluster, tmp_path):
+    def remedy_of_an_old_schedule():
+        edit(cluster, is_encryption_declined=False)
+        expect_problems(cluster, "backup_unencrypted")
+        [found] = [each for each in cluster.api.call("problems/list")["problems"] if each["kind"] == "backup_unencrypted"]
+        return [shlex.split(command) for command in re.findall(r"`loggos backup ([^`]+)`", found["remedy"])]
+
+    times = ("--cron", "30 4 * * *", "--timezone", "Europe/Berlin", "--keep", 3, "--verify-every", 0, "--stall-timeout", "90m")
+    backup(cluster, "schedule", tmp_path / "in clear", "--unencrypted", *times)
+    expect_problems(cluster)
+    declined = replace(scheduled(cluster).schedule, created_ms=0)
+    _, _, decline = remedy_of_an_old_schedule()
+    backup(cluster, *decline)
+    expect_problems(cluster)
+    assert replace(scheduled(cluster).schedule, created_ms=0) == declined
+
+    encrypt, remove, _ = remedy_of_an_old_schedule()
+    backup(cluster, *(word.replace("NEW_URL", str(tmp_path / "encrypted")) for word in encrypt), **PASSPHRASE)
+    backup(cluster, *remove)
+    expect_problems(cluster)
+    moved = scheduled(cluster).schedule
+    assert moved.is_encrypted and (moved.when, moved.keep, moved.stall_ms) == (declined.when, 3, declined.stall_ms)
+
+
+def test_the_api_refuses_a_schedule_that_neither_has_a_passphrase_nor_declines_it(cluster, tmp_path):
+    with pytest.raises(AdminError, match="needs a passphrase"):
+        ScheduleClient(cluster.api).try_out(Schedule(location=str(tmp_path), every_ms=60_000), Access(str(tmp_path)))
+    assert cluster.api.call("settings/list", kind=SCHEDULE) == []
+
+
+@pytest.mark.parametrize("command", ["create", "schedule"])
+def test_off_a_terminal_nothing_is_written_without_a_passphrase_or_the_flag(cluster, tmp_path, command):
+    words = ("backup", command, str(tmp_path / "backups"), "--profile", cluster.admin_path)
+    refusal = error_line(*words, code=2)
+    assert all(each in refusal for each in ("--passphrase-file", "LOGGOS_BACKUP_PASSPHRASE", "--unencrypted"))
+    assert "excludes" in error_line(*words, "--unencrypted", "--passphrase-file", "-", code=2)
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_terminal_is_asked_twice_for_the_passphrase_of_a_first_backup(cluster, tmp_path):
+    command = [sys.executable, "-m", "loggos", "backup", tmp_path, "--profile", cluster.admin_path]
+    keyboard, terminal = os.openpty()
+    with (
+        subprocess.Popen(command, env=environment(), stdin=terminal, stderr=subprocess.PIPE, start_new_session=True) as process,
+        open(keyboard, "wb", buffering=0) as keys,
+    ):
+        os.close(terminal)
+        for prompt in (b"Passphrase: ", b"Repeat it: "):
+            shown = b""
+            while not shown.endswith(prompt):
+                shown += process.stderr.read(1) or pytest.fail(f"the command has ended: {shown}")
+            keys.write(b"typed\n")
+        assert process.wait() == 0
+    assert Repository(str(tmp_path), passphrase="typed").manifest().sealing_keys
+
+
 def test_an_unmounted_folder_and_a_hung_step_are_problems_until_a_backup_succeeds(cluster, tmp_path):
     folder = tmp_path / "disk" / "backups"
-    backup(cluster, "schedule", folder, "--keep", 0)
+    backup(cluster, "schedule", folder, "--unencrypted", "--keep", 0)
     folder.rename(tmp_path / "unmounted")
     assert "not mounted" in backup(cluster, "schedule", "run", code=1)
     assert not folder.exists()
@@ -129,10 +186,10 @@ def test_failures_of_a_user_who_may_only_back_up_are_problems(cluster, tmp_path)
     loggos("user", "add", "cron", "--output", own["LOGGOS_PROFILE"], LOGGOS_PROFILE=cluster.admin_path)
     loggos("grant", "cron", "backup", LOGGOS_PROFILE=cluster.admin_path)
     folder.write_text("not a folder")
-    backup(cluster, folder, code=1, **own)
+    backup(cluster, folder, "--unencrypted", code=1, **own)
     expect_problems(cluster, "backup_failed")
     folder.unlink()
-    backup(cluster, folder, **own)
+    backup(cluster, folder, "--unencrypted", **own)
     shutil.rmtree(folder / "objects")
     backup(cluster, "verify", folder, code=1, **own)
     backup(cluster, "prune", folder, "--keep", 1, code=1, **own)
@@ -172,7 +229,7 @@ def test_the_nodes_use_the_callers_key_even_if_it_may_not_delete(cluster, tmp_pa
 def test_damage_stops_pruning_and_is_repaired(cluster, tmp_path):
     folder = tmp_path / "backups"
     loggos("fs", "put", __file__, "/file", LOGGOS_PROFILE=cluster.admin_path)
-    backup(cluster, "schedule", folder, "--keep", 1, "--every", "1d", "--verify-every", 0)
+    backup(cluster, "schedule", folder, "--unencrypted", "--keep", 1, "--every", "1d", "--verify-every", 0)
     damage(folder)
     assert "cannot be restored" in backup(cluster, "schedule", "run", code=1)
     expect_problems(cluster, "backup_verify_failed")
@@ -186,7 +243,7 @@ def test_damage_stops_pruning_and_is_repaired(cluster, tmp_path):
 def test_one_node_runs_a_step_and_another_takes_over_when_it_freezes(tmp_path):
     folder = tmp_path / "backups"
     with secured_cluster(tmp_path / "cluster", 3) as cluster:
-        backup(cluster, "schedule", folder, "--every", "1d")
+        backup(cluster, "schedule", folder, "--unencrypted", "--every", "1d")
         assert len(names(folder)) == 1 and len(scheduled(cluster).status.checks) == 3
         with hanging(folder):
             backup(cluster, "schedule", "run", "--no-wait")
@@ -205,7 +262,7 @@ def test_one_node_runs_a_step_and_another_takes_over_when_it_freezes(tmp_path):
 
 @pytest.mark.parametrize("words", [["--every", "0"], ["--cron", "nightly"], ["--cron", "@daily", "--every", "1h"]])
 def test_bad_times_are_refused_before_anything_is_created(cluster, tmp_path, words):
-    loggos("backup", "schedule", str(tmp_path / "backups"), *words, code=2, LOGGOS_PROFILE=cluster.admin_path)
+    loggos("backup", "schedule", str(tmp_path / "backups"), "--unencrypted", *words, code=2, LOGGOS_PROFILE=cluster.admin_path)
     assert not (tmp_path / "backups").exists()
 
 
@@ -215,16 +272,16 @@ def test_the_default_of_keep_deletes_no_history(cluster, tmp_path):
     folder = tmp_path / "backups"
     for _ in range(8):
         take_backup(BackupSession(cluster.api), Repository(str(folder)))
-    assert "holds 8 backups" in backup(cluster, "schedule", folder, code=2)
-    backup(cluster, "schedule", folder, "--keep", 30, "--every", "1d")
-    assert "the newest 30" in backup(cluster, "schedule", folder, "--every", "2d")
+    assert "holds 8 backups" in backup(cluster, "schedule", folder, "--unencrypted", code=2)
+    backup(cluster, "schedule", folder, "--unencrypted", "--keep", 30, "--every", "1d")
+    assert "the newest 30" in backup(cluster, "schedule", folder, "--unencrypted", "--every", "2d")
     assert len(names(folder)) == 10
 
 
 @pytest.mark.full
 def test_backups_that_vanish_from_the_store_are_a_problem(cluster, tmp_path):
     folder = tmp_path / "backups"
-    backup(cluster, "schedule", folder, "--keep", 0, "--every", "1d")
+    backup(cluster, "schedule", folder, "--unencrypted", "--keep", 0, "--every", "1d")
     shutil.rmtree(folder / "backups")
     assert "has vanished" in backup(cluster, "schedule", "run", code=1)
     assert names(folder)
@@ -279,9 +336,9 @@ def test_a_schedule_frees_a_full_store_as_far_as_keep_allows(cluster, tmp_path):
     folder = tmp_path / "disk" / "backups"
     with small_volume(folder.parent, 8):
         replace_data(3)
-        backup(cluster, folder)
+        backup(cluster, folder, "--unencrypted")
         replace_data(3)
-        backup(cluster, "schedule", folder, "--keep", 2, "--every", "1d")
+        backup(cluster, "schedule", folder, "--unencrypted", "--keep", 2, "--every", "1d")
         before = names(folder)
         replace_data(3)
         with pytest.raises(OSError, match="No space"):
@@ -289,7 +346,7 @@ def test_a_schedule_frees_a_full_store_as_far_as_keep_allows(cluster, tmp_path):
         assert "No space" in backup(cluster, "schedule", "run", code=1)
         assert names(folder) == before
         replace_data(2)
-        backup(cluster, "schedule", folder, "--keep", 1, "--every", "1d")
+        backup(cluster, "schedule", folder, "--unencrypted", "--keep", 1, "--every", "1d")
         assert names(folder) == [before[1], scheduled(cluster).status.last.name]
         expect_problems(cluster)
 
@@ -298,7 +355,7 @@ def test_a_schedule_frees_a_full_store_as_far_as_keep_allows(cluster, tmp_path):
 def test_an_older_backup_that_no_prune_has_deleted_is_missed(cluster, tmp_path):
     for _ in range(3):
         take_backup(BackupSession(cluster.api), Repository(str(tmp_path)))
-    backup(cluster, "schedule", tmp_path, "--keep", 0, "--every", "1d")
+    backup(cluster, "schedule", tmp_path, "--unencrypted", "--keep", 0, "--every", "1d")
     backup(cluster, "prune", tmp_path, "--keep", 3)
     lost = names(tmp_path)[0]
     (tmp_path / "backups" / f"{lost}.json").unlink()
@@ -309,7 +366,7 @@ def test_an_older_backup_that_no_prune_has_deleted_is_missed(cluster, tmp_path):
 
 @pytest.mark.full
 def test_a_repair_does_not_shorten_the_history(cluster, tmp_path):
-    backup(cluster, "schedule", tmp_path, "--keep", 1, "--every", "1d")
+    backup(cluster, "schedule", tmp_path, "--unencrypted", "--keep", 1, "--every", "1d")
     edit(cluster, keep=2)
     [oldest] = names(tmp_path)
     backup(cluster, "schedule", "run")
@@ -324,7 +381,7 @@ def test_a_repair_does_not_shorten_the_history(cluster, tmp_path):
 @pytest.mark.parametrize("is_scheduled", [True, False])
 def test_a_command_names_the_abandoned_lock_that_it_waits_for(cluster, tmp_path, is_scheduled):
     folder = tmp_path / "backups"
-    backup(cluster, "schedule", folder, "--keep", 1, "--every", "1d")
+    backup(cluster, "schedule", folder, "--unencrypted", "--keep", 1, "--every", "1d")
     words = ["schedule", "run"] if is_scheduled else ["prune", folder, "--keep", "1"]
     command = [sys.executable, "-m", "loggos", "backup", *words, "--profile", cluster.admin_path]
     log = tmp_path / "stderr"
@@ -346,10 +403,10 @@ def test_a_command_names_the_abandoned_lock_that_it_waits_for(cluster, tmp_path,
 
 def test_a_drill_signs_in_to_the_schedules_loggos_store_with_its_profile(cluster, tmp_path):
     url = f"loggos://{cluster.admin.cluster[0]}/backups"
-    backup(cluster, "create", url)
+    backup(cluster, "create", url, "--unencrypted")
     [name] = [row["name"] for row in cluster.api.call("backup/list") if row["location"] == url]
     access = msgspec.json.encode(Access(str(tmp_path))).decode()  # which keeps the nodes away from the store
-    schedule = Schedule(location=url, every_ms=86_400_000)
+    schedule = Schedule(location=url, every_ms=86_400_000, is_encryption_declined=True)
     cluster.api.call("settings/put", kind=SCHEDULE, name=row_name(url), value=schedule, secret=access)
     done = loggos("backup", "drill", "--backup", name, "--profile", cluster.admin_path)
     assert b"no database to drill" in done.stdout

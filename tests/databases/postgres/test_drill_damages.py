@@ -296,7 +296,7 @@ def test_verify_accepts_a_stored_backup_that_the_command_fails(site, fleet, tmp_
     fleet.cli("znode", "create", FLUSHED, check=False)
     fleet.cli("znode", "set", FLUSHED, f"1 {site.last}")
     store = str(tmp_path / "store")
-    fleet.cli("backup", store, check=False)  # which warns of some damages
+    fleet.cli("backup", store, "--unencrypted", check=False)  # which warns of some damages
     fleet.cli("backup", "verify", store)
     done = fleet.cli("backup", "drill", store, check=False)
     print(done.stdout)

@@ -56,10 +56,10 @@ def test_a_drill_passes_a_sound_backup_and_fails_one_that_only_verify_accepts(tm
         apply(fleet, tmp_path, '[postgres.db]\ndrill_query = "SELECT count(*) FROM t"')
         primary = Primary(fleet, "db")
         primary.insert(1)
-        fleet.cli("backup", store)
+        fleet.cli("backup", store, "--unencrypted")
         assert "db: passed" in shown(fleet, "backup", "drill", store)
         damage_base_backup(fleet, primary, tmp_path)
-        fleet.cli("backup", store)
+        fleet.cli("backup", store, "--unencrypted")
         fleet.cli("backup", "verify", store)
         assert "barman-cloud-restore failed" in refusal(fleet, "backup", "drill", store)
 
@@ -70,7 +70,7 @@ def test_a_drill_finds_what_verify_cannot_until_a_base_backup_heals_it(tmp_path)
         apply(fleet, tmp_path, SHOP + 'drill_query = "SELECT count(*) FROM t"')
         primary = Primary(fleet, "shop.db")
         primary.insert(1)
-        assert "unknown" in shown(fleet, "backup", store)
+        assert "unknown" in shown(fleet, "backup", store, "--unencrypted")
         passed = json.loads(shown(fleet, "backup", "drill", store, "--json"))["drills"][0]
         assert passed["result"] == "passed" and passed["last_commit_ms"]
         assert database(fleet)["return_ms"] == passed["return_ms"] > 0
@@ -83,7 +83,7 @@ def test_a_drill_finds_what_verify_cannot_until_a_base_backup_heals_it(tmp_path)
         assert 'workload="shop.db"' not in get(fleet, "/metrics", profile=profile)
 
         damage_base_backup(fleet, primary, tmp_path)
-        shown(fleet, "backup", "schedule", store, "--keep=1", "--verify-every=0", "--drill-every=0")
+        shown(fleet, "backup", "schedule", store, "--unencrypted", "--keep=1", "--verify-every=0", "--drill-every=0")
         shown(fleet, "backup", "verify", store)
         (problem,) = wait_for(lambda: drill_problems(fleet), "a failed drill", 600, poll_s=2)
         assert problem["kind"] == "backup_drill_failed" and "barman-cloud-restore failed" in problem["cause"]
@@ -92,7 +92,7 @@ def test_a_drill_finds_what_verify_cannot_until_a_base_backup_heals_it(tmp_path)
         assert kept(fleet, store)[:-1] == [passed["backup"]]
 
         shown(fleet, "db", "base-backup", "shop.db")
-        fleet.cli("backup", "schedule", store, "--drill-every=off")
+        fleet.cli("backup", "schedule", store, "--unencrypted", "--drill-every=off")
         assert "shop.db: passed" in shown(fleet, "backup", "drill")
         assert not drill_problems(fleet)
         fleet.cli("backup", "schedule", "run")
@@ -113,10 +113,10 @@ def test_a_drill_gives_way_and_leaves_nothing_when_its_command_is_killed(tmp_pat
     store = str(tmp_path / "backups")
     with explained(running_fleet(1)) as fleet:
         assert "There is no backup" in shown(fleet, "backup")
-        fleet.cli("backup", store)
+        fleet.cli("backup", store, "--unencrypted")
         assert "no database to drill" in shown(fleet, "backup", "drill", store)
         apply(fleet, tmp_path, SHOP + 'drill_query = "SELECT pg_sleep(500)"')
-        fleet.cli("backup", store)
+        fleet.cli("backup", store, "--unencrypted")
         command = [sys.executable, "-m", "loggos", "backup", "drill", store]
         options = {"env": fleet.environment, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
 

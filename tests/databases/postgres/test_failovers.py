@@ -85,4 +85,4 @@ def test_writes_and_archiving_survive_a_rotation_of_the_clusters_ca(site):
     machine.run("loggos secure rotate-ca --finish --yes")
     site.await_health()
     site.fail_over("kill")  # the instance that returns needs its passwords, which have another key
-    assert "is complete" in machine.run("loggos backup backups")
+    assert "is complete" in machine.run("loggos backup backups --unencrypted")

@@ -190,7 +190,7 @@ def test_retention_and_damaged_archives(tmp_path):
         wait_for(lambda: "has a gap" in logs(fleet, "db"), poll_s=2)
         fleet.cli("fs", "rm", "-r", "/postgres.db/2/base")
         wait_for(lambda: "has no base backup" in logs(fleet, "db"), poll_s=2)
-        assert "commits of database db" in fleet.cli("backup", str(tmp_path / "backups"), check=False).stderr
+        assert "commits of database db" in fleet.cli("backup", str(tmp_path / "backups"), "--unencrypted", check=False).stderr
         assert fleet.cli("backup", "verify", str(tmp_path / "backups"))
 
 
@@ -204,27 +204,27 @@ def test_a_backup_is_incomplete_until_a_base_backup_follows_a_gap(tmp_path):
             flush(fleet)
         lost = primary.archive.segments(1)[-2]
         fleet.cli("fs", "rm", f"/postgres.db/1/wals/{lost[:16]}/{lost}.gz")
-        assert "archive has a gap" in refusal(fleet, "backup", str(tmp_path / "backups"))
+        assert "archive has a gap" in refusal(fleet, "backup", str(tmp_path / "backups"), "--unencrypted")
         assert "archive has a gap" in refusal(fleet, "db", "restore", "db", "--as", "copy")
         assert "may fail" in fleet.call("db.plan_restore", name="db", copy="copy", time_ms=int(time.time() * 1000))["warning"]
         failure = refusal(fleet, "db", "restore", "db", "--as", "failed", "--time", primary.now())
         assert "`loggos fleet stop failed --remove`" in failure
         fleet.cli("fleet", "stop", "failed", "--remove")
         assert "archive has a gap" in " ".join(fleet.cli("backup", "ls", str(tmp_path / "backups")).stderr.split())
-        restored = loggos("restore", str(tmp_path / "backups"), "--data", str(tmp_path / "restored"))
+        restored = loggos("restore", str(tmp_path / "backups"), "--without-secrets", "--data", str(tmp_path / "restored"))
         assert restored.returncode == 0 and "archive has a gap" in " ".join(restored.stderr.decode().split())
         assert primary.maintain(0) == 2
-        complete = json.loads(fleet.cli("backup", str(tmp_path / "backups"), "--json").stdout)["name"]
+        complete = json.loads(fleet.cli("backup", str(tmp_path / "backups"), "--unencrypted", "--json").stdout)["name"]
 
         fleet.stop("db")
         flush(fleet)
         fleet.cli("fs", "rm", "-r", "/postgres.db/1/base")
-        assert "it is stopped" in refusal(fleet, "backup", str(tmp_path / "backups"))
+        assert "it is stopped" in refusal(fleet, "backup", str(tmp_path / "backups"), "--unencrypted")
         pruned = json.loads(fleet.cli("backup", "prune", str(tmp_path / "backups"), "--keep=1", "--json").stdout)
         assert pruned["kept"][:-1] == [complete] and len(pruned["removed"]) == 1
         fleet.cli("volume", "rm", "db", "--yes")
         assert "archive has a gap" in refusal(fleet, "db", "restore", "db", "--as", "copy")
-        assert "delete-archive" in refusal(fleet, "backup", str(tmp_path / "backups"))
+        assert "delete-archive" in refusal(fleet, "backup", str(tmp_path / "backups"), "--unencrypted")
         fleet.cli("db", "delete-archive", "db", "--yes")
         flush(fleet)
 
@@ -237,7 +237,7 @@ def test_commits_that_cannot_be_archived_are_not_promised(tmp_path):
         primary.sql("ALTER SYSTEM SET archive_command = 'false'; SELECT pg_reload_conf()")
         primary.insert(1)
         fleet.stop("db")  # before it has reported the failure
-        assert "last WAL was not archived" in refusal(fleet, "backup", str(tmp_path / "backups"))
+        assert "last WAL was not archived" in refusal(fleet, "backup", str(tmp_path / "backups"), "--unencrypted")
         apply(fleet, tmp_path, "[postgres.db]")
         primary = Primary(fleet, "db", after=primary.task)
         assert "does not reach that time yet" in refusal(fleet, "db", "restore", "db", "--as", "copy", "--time", primary.now())

@@ -215,8 +215,8 @@ def test_a_restored_backup_keeps_the_workloads_and_starts_their_tasks_afresh(tmp
     with up(tmp_path / "first") as (_, _, fleet):
         fleet.apply(service("single", *SLEEP, is_exclusive=True, timing={"lease_ms": 3_600_000}))
         (first,) = fleet.ready("single")
-        fleet.cli("backup", "create", str(tmp_path / "backups"))
-    fleet.cli("restore", str(tmp_path / "backups"), "--data", str(tmp_path / "second"), "--nodes", "1")
+        fleet.cli("backup", "create", str(tmp_path / "backups"), "--unencrypted")
+    fleet.cli("restore", str(tmp_path / "backups"), "--without-secrets", "--data", str(tmp_path / "second"), "--nodes", "1")
     assert not admitted_tasks(tmp_path / "second" / "node1")
     with up(tmp_path / "second") as (_, _, fleet):
         (second,) = fleet.ready("single")

@@ -189,7 +189,7 @@ def test_a_release_a_backup_and_a_drill_raise_no_problem(site):
     seen = []
     with steady_load([None], request=lambda _: seen.extend(site.problems()), per_s=0.2):
         site.apply()
-        site.fleet.cli("backup", store)
+        site.fleet.cli("backup", store, "--unencrypted")
         site.fleet.cli("backup", "drill", store)
     assert seen == []
     site.warm_up()

@@ -30,7 +30,8 @@ def cluster_of(*started):
 
 def kill_a_backup(cluster, folder):
     """Return the lock files that it leaves, which are none if it has finished first."""
-    with subprocess.Popen([*LOGGOS, "backup", str(folder)], env=environment(LOGGOS_PROFILE=cluster.profile)) as backup:
+    command = [*LOGGOS, "backup", str(folder), "--unencrypted"]
+    with subprocess.Popen(command, env=environment(LOGGOS_PROFILE=cluster.profile)) as backup:
         while backup.poll() is None and not any(folder.glob("locks/backup-*")):
             time.sleep(0.001)
         backup.kill()
@@ -42,12 +43,12 @@ def test_scheduled_backups(tmp_path):
     with start_cluster(1, files=True, secure=True) as cluster, watching(cluster) as watch:
         watch.hold_alerts()
         watch.cli("fs", "put", __file__, "/file")
-        watch.cli("backup", "schedule", str(unmounted), "--every", "1m", "--keep", "0")
+        watch.cli("backup", "schedule", str(unmounted), "--unencrypted", "--every", "1m", "--keep", "0")
         unmounted.rename(tmp_path / "disk")
-        watch.cli("backup", "schedule", str(locked), "--every", "1d", "--keep", "1")
+        watch.cli("backup", "schedule", str(locked), "--unencrypted", "--every", "1d", "--keep", "1")
         (lock,) = wait_for(lambda: kill_a_backup(cluster, locked))
         watch.cli("backup", "schedule", "run", str(locked), check=False)
-        watch.cli("backup", "schedule", str(damaged), "--every", "1d", "--verify-every", "0")
+        watch.cli("backup", "schedule", str(damaged), "--unencrypted", "--every", "1d", "--verify-every", "0")
         damage(damaged)
         watch.cli("backup", "schedule", "run", str(damaged), check=False)
         keys = (f"backup_failed:{unmounted}", f"backup_verify_failed:{damaged}", f"backup_prune_failed:{locked}")
@@ -68,16 +69,16 @@ def test_backups_by_hand(tmp_path):
     mistyped.touch()
     with start_cluster(1, files=True, secure=True) as cluster, watching(cluster) as watch:
         watch.cli("fs", "put", __file__, "/file")
-        watch.cli("backup", str(folder))
+        watch.cli("backup", str(folder), "--unencrypted")
         shutil.rmtree(folder / "objects")
         watch.cli("backup", "verify", str(folder), check=False)
         watch.cli("backup", "prune", str(folder), "--keep", "1", check=False)
-        watch.cli("backup", str(mistyped), check=False)
+        watch.cli("backup", str(mistyped), "--unencrypted", check=False)
         keys = (f"backup_failed:{mistyped}", f"backup_verify_failed:{folder}", f"backup_prune_failed:{folder}")
         failed, unverified, unpruned = watch.appears(*keys).values()
 
         follow(watch, failed, "backup dismiss")
-        follow(watch, unverified, "backup create")
+        follow(watch, unverified, "backup create", "--unencrypted")
         assert "delete backups/NAME.json" in unverified["remedy"]  # a later backup has another state, and cannot repair this one
         min((folder / "backups").iterdir()).unlink()
         follow(watch, unverified, "backup verify")
@@ -92,13 +93,13 @@ def test_a_restore_without_the_key_of_the_secrets(tmp_path):
             ("secret", "set", "database"),
             ("alert", "add", former.url, "--name", "former"),
             ("alert", "heartbeat", former.url),
-            ("backup", "schedule", folder, "--every", "1d"),
+            ("backup", "schedule", folder, "--unencrypted", "--every", "1d"),
         ]
         profile = old.start("init")["profile"]
         for words in settings:
             loggos(*words, stdin=b"value", LOGGOS_PROFILE=profile)
         old.kill()
-        with watching(cluster_of(restored.start("init", "--restore", folder))) as watch:
+        with watching(cluster_of(restored.start("init", "--restore", folder, "--without-secrets"))) as watch:
             found = watch.appears("secret_key_missing:1", "alert_undeliverable:former", f"backup_failed:{folder}")
             assert "key missing" in follow(watch, found["secret_key_missing:1"], "secret ls")
             assert re.search("heartbeat: .*key missing", watch.cli("alert", "ls").stdout)

@@ -141,7 +141,7 @@ def test_nodes_behind_nat_never_dial_their_own_advertised_addresses(site, number
         site.loggos("topic", "show", "events")
         nodes, topics, files = site.console_pages(hosts[0], "/nodes/show?id=1", "/topics", "/files")
         assert f"{hosts[0]}:2181" in nodes and "events" in topics and "written-by" in files
-        site.loggos("backup", "create", site.folder / "backups")
+        site.loggos("backup", "create", site.folder / "backups", "--unencrypted")
         job = write_files(site.folder / "job", {"words.py": JOB}) / "words.py"
         site.loggos("fs", "put", job, "/input")
         paths = ("--input", "loggos:///input", "--output", "loggos:///output")

@@ -188,10 +188,10 @@ def test_a_machine_without_data_uses_a_fresh_token_only_if_it_is_not_a_member(si
 @pytest.mark.full
 def test_a_cluster_is_founded_from_a_backup_and_joined(site, tmp_path):
     site.api.call("users/add", name="restored")
-    loggos("backup", str(tmp_path / "backups"), "--profile", site.profile)
+    loggos("backup", str(tmp_path / "backups"), "--unencrypted", "--profile", site.profile)
     site.founder.wipe()
     assert "belongs to an existing cluster" in site.founder.refused("init", "--restore", str(tmp_path / "backups"), code=2)
-    started = site.machine().start("init", "--restore", str(tmp_path / "backups"))
+    started = site.machine().start("init", "--restore", str(tmp_path / "backups"), "--without-secrets")
     assert started["cluster"] == "orders"
     admin = load_profile(started["profile"])
     site.api = AdminClient(admin.consoles, admin)

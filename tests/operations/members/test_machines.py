@@ -161,14 +161,14 @@ def back_up_wipe_and_restore(operator):
     backups = str(operator.root / "backups")
     before = operator.wait_for_writes("the backup begins")
     operator.load("remember")
-    operator.loggos("backup", backups)
+    operator.loggos("backup", backups, "--unencrypted")
     operator.wait_for_writes("the backup is complete")
     operator.check_nothing_is_missing()
     for machine in operator.machines.values():
         machine.erase()
 
     operator.loggos("backup", "verify", backups)
-    first, second = operator.init(1, "--restore", backups)
+    first, second = operator.init(1, "--restore", backups, "--without-secrets")
     operator.load("start")  # expects what was acknowledged before the backup began
     after = operator.wait_for_writes("one machine is restored")
     assert all(after[service] > count for service, count in before.items())

@@ -70,7 +70,7 @@ def test_a_restored_cluster_continues_the_topic_and_no_command_overwrites_it(tmp
     with running(tmp_path / "original", 1) as cluster:
         send(cluster, "orders", [b"one"])
         assert commit_and_read(cluster, 1, count=1) == [1]
-        loggos("backup", str(tmp_path / "backup"), "--cluster", cluster.zookeeper)
+        loggos("backup", str(tmp_path / "backup"), "--unencrypted", "--cluster", cluster.zookeeper)
         assert loggos_json("status", "--cluster", cluster.zookeeper)["problems"] == []
         assert b"read-only" in loggos("erase", "key", NAME, "billing", "--yes", "--cluster", cluster.zookeeper, code=1).stderr
         restore = ["restore", str(tmp_path / "backup"), "--topic", "orders", "--as", NAME]

@@ -27,6 +27,7 @@ from loggos.backups.capture.endpoints import (
     Name,
     Publication,
     StatePiece,
+    may_read_keys,
 )
 from loggos.backups.capture.preparation import prepare
 from loggos.backups.capture.rehearsal import is_rehearsal
@@ -56,10 +57,6 @@ def _refuse_rehearsal(call: AdminCall) -> None:
         raise ApiError("this cluster is a rehearsal, which cannot be backed up: connect to the original cluster", 409)
 
 
-def _may_read_keys(call: AdminCall) -> bool:
-    return call.principal.is_admin and not call.principal.task
-
-
 async def identify(call: AdminCall, arguments: Arguments) -> int:
     """Return the id of this node. A backup asks for it before it writes to its repository."""
     _refuse_rehearsal(call)
@@ -78,12 +75,12 @@ async def begin(call: AdminCall, arguments: Location, *, is_interim: bool = Fals
     _refuse_rehearsal(call)
     begun = await call.node.backups.begin(*msgspec.structs.astuple(arguments), is_interim=is_interim)
     call.audit("begin backup", name=begun.name, location=arguments.location)
-    return msgspec.structs.replace(begun, offers_keys=_may_read_keys(call))
+    return msgspec.structs.replace(begun, offers_keys=may_read_keys(call.principal))
 
 
 async def read_keys(call: AdminCall, arguments: Name) -> bytes:
     """Return the keys of the fleet's secrets for an encrypted backup, as a MessagePack list. They do not reveal the CA's key."""
-    if not _may_read_keys(call):
+    if not may_read_keys(call.principal):
         raise ApiError("only an administrator who is not a task may read the key of the secrets", 403)
     if arguments.name not in call.node.backups.machine.running():
         raise ApiError("the backup's lease has ended: run the backup again", 409)

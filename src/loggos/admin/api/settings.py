@@ -8,7 +8,7 @@ import msgspec
 
 from loggos.admin.api.calls import AdminCall
 from loggos.backups.capture.rehearsal import is_rehearsal
-from loggos.backups.records.schedule import SCHEDULE
+from loggos.backups.records.schedule import SCHEDULE, Schedule
 from loggos.node.api import ApiError, route_table, serve
 from loggos.operations.settings import SettingRow
 from loggos.protocols.api.settings import SETTINGS_LIST, SETTINGS_PUT, SETTINGS_REMOVE, Kind, Name, Setting, Value
@@ -34,6 +34,16 @@ async def list_settings(call: AdminCall, arguments: Kind) -> list[Setting]:
     return [_describe(call, row) for row in call.node.settings.machine.of(arguments.kind)]
 
 
+def _check_encryption(value: object) -> None:
+    """Raise ApiError unless a new backup schedule is encrypted, or declines that by name."""
+    try:
+        schedule = msgspec.convert(value, Schedule)
+    except msgspec.ValidationError as error:
+        raise ApiError(f"the backup schedule is invalid: {error}: set it with `loggos backup schedule URL`") from None
+    if schedule.is_unencrypted_by_omission:
+        raise ApiError("a backup schedule needs a passphrase: give one, or upgrade the command and add --unencrypted")
+
+
 async def put(call: AdminCall, arguments: Value) -> Setting:
     """Store a setting, and return it with the version that this call gave it."""
     if call.principal.task and arguments.kind == SCHEDULE:  # its backups hold the key of the secrets, under its passphrase
@@ -41,6 +51,8 @@ async def put(call: AdminCall, arguments: Value) -> Setting:
     replica = call.node.member.replica
     if replica is not None and is_rehearsal(replica.registry):
         raise ApiError("this cluster is a rehearsal, which runs no alerts or schedules: connect to the original cluster")
+    if arguments.kind == SCHEDULE and arguments.secret is not None:
+        _check_encryption(arguments.value)
     settings = call.node.settings
     key = (arguments.kind, arguments.name)
     version = await settings.put(*key, arguments.value, arguments.secret, arguments.expected, call.principal.name)

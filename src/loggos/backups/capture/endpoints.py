@@ -17,6 +17,7 @@ from loggos.backups.capture.state_machine import BackupRow
 from loggos.backups.messages import AnyDataRequest, Begun
 from loggos.protocols.api.endpoint import Arguments, Endpoint, optional
 from loggos.protocols.api.rights import Right
+from loggos.security.grants import Principal
 
 
 class Location(Arguments, frozen=True):
@@ -83,3 +84,8 @@ BACKUP_DATA: Final = Endpoint("backup/data", Right.BACKUP, Data, bytes, level=5)
 # Fails unless the caller may publish a topic, so that a restore finds that out before it copies anything.
 RESTORE_CHECK: Final = Endpoint("restore/check", Right.ADMIN, Arguments, NoneType, level=6)
 RESTORE_PUBLISH_TOPIC: Final = Endpoint("restore/publish-topic", Right.ADMIN, Publication, NoneType, level=6)
+
+
+def may_read_keys(principal: Principal) -> bool:
+    """Return whether a caller may read the keys of the secrets, with which a backup would reveal all of them."""
+    return principal.is_admin and not principal.task

@@ -21,6 +21,7 @@ from loggos.backups.capture.endpoints import (
     BACKUP_PREPARE,
     BACKUP_RENEW,
     BACKUP_STATE,
+    may_read_keys,
 )
 from loggos.backups.capture.state_machine import LEASE_MS
 from loggos.backups.messages import AnyDataRequest, BackupError, Begun, ReadCuts
@@ -31,6 +32,7 @@ from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.protocols.api.endpoint import Request
 from loggos.protocols.api.error_codes import ErrorCode
 from loggos.protocols.api.rights import Right
+from loggos.protocols.api.security import SECURITY_CALLER
 from loggos.streams.backup import PartitionCut
 
 PREPARE_S: Final = 3_600.0  # each step has a shorter limit of its own
@@ -38,6 +40,10 @@ PREPARE_RETRY_S: Final = 2.0  # so that another node takes over from one that fa
 RENEW_EVERY_S: Final = 10.0
 RETRY_DELAYS_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0, 4.0, 8.0)  # together longer than it takes to fence a node and elect leaders
 CUT_RETRY_DELAYS_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)  # how long a data process may lag behind the log when a backup begins
+_NO_KEYS: Final = (
+    "the backup would lack the key of the secrets, which only an administrator who is not a task may read: let an administrator "
+    "run `loggos backup schedule`, or add --without-secrets and keep a copy of a node's secrets directory"
+)
 
 Result = TypeVar("Result")
 
@@ -54,14 +60,22 @@ class BackupSession:
     """A client that takes one backup through the cluster's admin API, from `begin` to `end`.
 
     `begun` has the backup's name and nodes, and `cuts` has the offset range to copy of every partition. `sleep` waits for the
-    given seconds before a retry.
+    given seconds before a retry. With `omits_secrets`, an encrypted backup lacks the key of the secrets.
     """
 
     begun: Begun
     cuts: list[PartitionCut]
 
-    def __init__(self, api: AdminClient, sleep: Callable[[float], None] = time.sleep, *, is_interim: bool = False) -> None:
+    def __init__(
+        self,
+        api: AdminClient,
+        sleep: Callable[[float], None] = time.sleep,
+        *,
+        is_interim: bool = False,
+        omits_secrets: bool = False,
+    ) -> None:
         self.is_interim = is_interim
+        self._omits_secrets = omits_secrets
         self._api = api
         self._sleep = sleep
         self._given: dict[int, str] = {}  # the console addresses that the user named, by node
@@ -190,10 +204,19 @@ class BackupSession:
         except SourceError as error:
             raise DataUnavailableError(f"cannot read the replicated state ({error}): run the backup again") from None
 
+    def check_access_to_keys(self) -> None:
+        """Raise BackupError if this user may not read the keys of the secrets. This works before `begin`."""
+        if self._omits_secrets or self._api.profile is None:  # a cluster without security has no such keys
+            return
+        if not may_read_keys(self._api.send(SECURITY_CALLER())["principal"]):
+            raise BackupError(_NO_KEYS)
+
     def read_sealing_keys(self) -> list[bytes]:
-        """Return the keys of the fleet's secrets, or none if the cluster does not offer them to this user. Raises BackupError."""
-        if not self.begun.offers_keys:
+        """Return the keys of the fleet's secrets, or none if they are to be omitted. Raises BackupError."""
+        if self._omits_secrets or not self.begun.is_secured:
             return []
+        if not self.begun.offers_keys:
+            raise BackupError(_NO_KEYS)
         read = lambda node: self._send(node, BACKUP_KEYS(name=self.begun.name))
         data = self.from_any([self.begun.node], read, "the key of the secrets", "run the backup again")
         return msgspec.msgpack.decode(data, type=list[bytes])

@@ -55,6 +55,8 @@ def take_backup(
     names one.
     """
     session.connect()
+    if repository.has_passphrase:
+        session.check_access_to_keys()
     repository.prepare_to_write()
     transfers.Transfer(session.prepare).take(lambda: progress("saving volumes and databases", 0, 0))
     try:

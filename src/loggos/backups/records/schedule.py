@@ -58,6 +58,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     drill_every_ms: int | None = None  # None for no drills
     stall_ms: int = 900_000  # a step that makes no progress for this long is ended
     is_encrypted: bool = False
+    is_encryption_declined: bool = False  # by its owner; a schedule of 0.24.0 or earlier may have neither
     folder_id: str = ""  # see schedule_folder.py
     is_trial: bool = False  # the nodes only check the store, so that a mistake never replaces a schedule that works
     created_ms: int = 0
@@ -70,6 +71,11 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
 
         zone = "" if check_cron(self.cron, self.zone) else self.zone  # a node that lacks the zone still takes backups
         return next_due(self.cron, zone, wall_ms) or wall_ms + 24 * HOUR_MS
+
+    @property
+    def is_unencrypted_by_omission(self) -> bool:
+        """Whether its backups are in clear although nobody has chosen that."""
+        return not self.is_encrypted and not self.is_encryption_declined
 
     @property
     def when(self) -> str:

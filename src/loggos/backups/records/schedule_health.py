@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from loggos.backups.capture.state_machine import BackupRow
 from loggos.backups.records.schedule import HOUR_MS, Schedule, Status, Step, Taken, plan, scheduled_ms
+from loggos.backups.records.unencrypted import unencrypted_problem
 from loggos.base.durations import duration
 from loggos.node.metric_specs import MetricSpec
 from loggos.node.metrics import label_key
@@ -149,6 +150,8 @@ def backup_problems(found: Sequence[Destination], now_ms: int) -> list[Problem]:
         elif overdue:
             failures.append(overdue)
         problems += failures
+        if each.schedule and each.schedule.is_unencrypted_by_omission:
+            problems.append(unencrypted_problem(each.schedule))
     return problems
 
 

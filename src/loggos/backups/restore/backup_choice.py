@@ -26,6 +26,7 @@ def choose_restore(
     keys: Sequence[bytes],
     is_rehearsal: bool,
     is_latest: bool,
+    omits_secrets: bool = False,
 ) -> Restore:
     """Return the restore of the backup named `backup`, or of the newest usable one for "". Raises BackupError.
 
@@ -49,6 +50,14 @@ def choose_restore(
     for warning in regular.unsaved.values():
         warn(f"{warning}. To restore an earlier backup, see `loggos backup ls`, and name it with --backup")
     with_tail = is_latest or not backup
-    restore = Restore(repository, manifest, progress, saved_keys=keys, is_rehearsal=is_rehearsal, with_tail=with_tail)
+    restore = Restore(
+        repository,
+        manifest,
+        progress,
+        saved_keys=keys,
+        is_rehearsal=is_rehearsal,
+        with_tail=with_tail,
+        omits_secrets=omits_secrets,
+    )
     restore.volumes_ms = regular.wall_ms  # the time from which the volumes' data are
     return restore

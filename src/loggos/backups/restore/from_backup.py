@@ -29,7 +29,7 @@ from loggos.backups.repository.manifest import Manifest, Piece
 from loggos.backups.repository.repository import Repository
 from loggos.backups.repository.verify_and_prune import Progress, no_progress
 from loggos.backups.restore.recovery import end_sessions, fence_data_processes, offline_registry
-from loggos.backups.restore.resealing import SealedValues
+from loggos.backups.restore.resealing import SealedValues, listed
 from loggos.backups.stores.store import StoreError
 from loggos.base.errors import ConfigError, DamageError, InternalError, OutOfSpaceError, StorageError
 from loggos.base.ids import NO_NODE, Slot
@@ -125,6 +125,12 @@ def _voters(config: NodeConfig) -> list[int]:
     return [int(node) for node in config.voter_ids] or [config.id]
 
 
+def _own_keys(config: NodeConfig) -> list[bytes]:
+    """Return the sealing keys in the node's secrets directory, if it has one."""
+    secrets = SecretsDirectory(config.security.secrets)
+    return secrets.sealing_keys() if config.security.is_enabled and secrets.exists() else []
+
+
 def leave_former_cluster(config: NodeConfig) -> None:
     """Delete the backed-up cluster's member lists from the node's secrets directory, which other nodes share or copy.
 
@@ -156,7 +162,8 @@ class Restore:
     """An operation that restores one backup into a node's empty data directory. Call `load`, and then `write` once.
 
     `saved_keys` are sealing keys of the former cluster, besides those in the backup. After `write`, `unreadable` names the sealed
-    values that the restored cluster cannot decrypt. `tail` adds the WAL that follows the backup.
+    values that the restored cluster cannot decrypt. `tail` adds the WAL that follows the backup. Only with `omits_secrets` may
+    the restore lose values because the backup lacks their key.
     """
 
     def __init__(
@@ -168,7 +175,9 @@ class Restore:
         saved_keys: Sequence[bytes] = (),
         is_rehearsal: bool = False,
         with_tail: bool = False,
+        omits_secrets: bool = False,
     ) -> None:
+        self._omits_secrets = omits_secrets
         self.unreadable: list[str] = []
         self.tail = TailRestore(repository, manifest, progress, with_tail=with_tail)
         self.volumes_ms = manifest.wall_ms  # when the copies of volumes were made; earlier for an interim backup
@@ -283,10 +292,22 @@ class Restore:
         when all data is in place, just before the restore counts as complete.
         """
         check_target(self.manifest, config)
+        self._check_secrets(config)
         try:
             run(lambda: self._write(config, set_up, on_written))
         except (OSError, OutOfSpaceError, StorageError) as error:
             raise BackupError(f"cannot write to {config.data}: {error}: fix that, and run the restore again") from None
+
+    def _check_secrets(self, config: NodeConfig) -> None:
+        """Raise ConfigError if the restored cluster could not decrypt values that the original could."""
+        # A backup with keys has all of the original's. What they do not decrypt was lost before the backup.
+        if self._omits_secrets or self.manifest.sealing_keys or not self.manifest.is_secured:
+            return
+        if names := SealedValues(self._registry).unreadable([*self._saved_keys, *_own_keys(config)]):
+            raise ConfigError(
+                f"backup {self.manifest.name} has no key for the {listed(names)}, so nothing was restored: name a copy of a "
+                "former node's secrets directory with --saved-secrets DIR, or add --without-secrets and set each value again"
+            )
 
     async def _write(self, config: NodeConfig, set_up: Callable[[], object], on_written: Callable[[], None]) -> None:
         data = Path(config.data)
@@ -323,8 +344,7 @@ class Restore:
 
     def _reseal(self, config: NodeConfig) -> None:
         """Encrypt the sealed values under this node's key, which every other node gets with the CA."""
-        secrets = SecretsDirectory(config.security.secrets)
-        keys = secrets.sealing_keys() if config.security.is_enabled and secrets.exists() else []
+        keys = _own_keys(config)
         values = SealedValues(self._registry)
         if keys:
             values.reseal([*self.manifest.sealing_keys, *self._saved_keys], keys)

@@ -6,7 +6,7 @@ import secrets
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import cast
+from typing import Final, cast
 
 from msgspec.structs import replace
 
@@ -18,6 +18,14 @@ from loggos.operations.settings import SETTINGS, SettingsStateMachine, seal_sett
 from loggos.security.sealing import NONCE_BYTES, Protection, protection_of, seal, unseal
 from loggos.security.secrets_directory import AUTHORITIES, SecretsDirectory
 from loggos.security.state_machine import USERS, UsersStateMachine
+
+_NAMES_SHOWN: Final = 5
+
+
+def listed(names: Sequence[str]) -> str:
+    """Return the first of the names from `SealedValues.unreadable` for a message, with the number of the others."""
+    more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
+    return ", ".join(names[:_NAMES_SHOWN]) + more
 
 
 def saved_keys(path: Path) -> list[bytes]:

@@ -79,6 +79,8 @@ def _found(machine: RemoteMachine, request: SetupRequest) -> None:
     machine.note("restoring the cluster" if request.restore else "starting the cluster")
     given = {"--name": request.name, "--advertise": request.advertise, "--restore": request.restore}
     flags = [f"{flag}={value}" for flag, value in given.items() if value]
+    if request.omits_secrets:
+        flags.append("--without-secrets")
     machine.run("start the cluster", "start_node", "init", *flags, secrets=request.secrets)
 
 

@@ -31,6 +31,7 @@ class SetupRequest:
     replaces: int = 0  # The id of the node whose place a fresh machine takes, or 0.
     accepts_loss: bool = False  # True if that replacement may go ahead although data is lost.
     secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
+    omits_secrets: bool = False  # True if the restore may go ahead although the backup lacks the key of its secrets.
 
 
 class Role(Enum):

@@ -93,6 +93,7 @@ KINDS: Final = {
     "dns_address_unknown": Kind("dns", _WARNING, REBOOT_S),
     "backup_failed": Kind("backups", _WARNING, AT_ONCE, "backup"),
     "backup_incomplete": Kind("backups", _WARNING, AT_ONCE, "backup"),
+    "backup_unencrypted": Kind("backups", _WARNING, AT_ONCE, "backup"),
     "backup_behind": Kind("backups", _WARNING, REBOOT_S, "backup"),
     "backup_overdue": Kind("backups", _WARNING, AT_ONCE, "backup"),
     "backup_verify_failed": Kind("backups", _WARNING, AT_ONCE, "backup"),

@@ -43,6 +43,7 @@ _KINDS_BY_SECTION: Final = {
         "backup_failed",
         "backup_overdue",
         "backup_incomplete",
+        "backup_unencrypted",
         "backup_behind",
         "backup_verify_failed",
         "backup_prune_failed",
