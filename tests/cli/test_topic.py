@@ -127,12 +127,21 @@ def send(cluster: Cluster, name: str, lines: bytes, *words: str) -> None:
 
 def test_send_and_tail_keep_every_byte(cluster: Cluster) -> None:
     lines = b"caf\xe9\r\n\n\x00\xff\xfe\n \ta\rb\x0b\x85 \n"
-    send(cluster, "binary", lines, "--key", os.fsdecode(b"\xff"))
+    send(cluster, "binary", lines, "--key", os.fsdecode(b"\xff"), "--raw")
     tail = ["topic", "tail", "binary", "--from", "earliest", "--quiet", "0"]
     assert invoke([*tail, "--cluster", cluster.hosts]).stdout_bytes == lines
     first, second, *_ = map(json.loads, run(cluster, *tail, "--json").splitlines())
     assert [base64.b64decode(first[field]) for field in ("key_base64", "value_base64")] == [b"\xff", b"caf\xe9\r"]
     assert "value_base64" not in second
+
+
+def test_send_takes_text_by_its_byte_order_mark_and_nothing_of_a_file_that_is_not_text(cluster: Cluster) -> None:
+    for encoding, fault in (("cp1250", "line 2 has the byte 0xA3"), ("utf-16-le", "line 1 has a zero byte")):
+        with pytest.raises(LoggosError, match=rf"{fault}.*--raw.*lines acknowledged: 0"):
+            send(cluster, "cities", "Rome\nŁódź\n".encode(encoding))
+    for encoding in ("utf-8-sig", "utf-16"):
+        send(cluster, "cities", "Rome\nŁódź\n".encode(encoding))
+    assert run(cluster, "topic", "tail", "cities", "--from", "earliest", "--quiet", "0") == "Rome\nŁódź\n" * 2
 
 
 def test_send_takes_what_the_topic_allows_and_names_the_line_that_failed(cluster: Cluster) -> None:

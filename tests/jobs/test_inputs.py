@@ -36,7 +36,7 @@ def test_every_line_is_in_one_range_wherever_the_file_is_cut(content, here):
 
 
 SAVED = {
-    **{name: TEXT.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-be", "utf-32")},
+    **{name: TEXT.encode(name) for name in ("utf-8-sig", "utf-16", "utf-32")},
     **{module.__name__: module.compress(TEXT.encode()) for module in (gzip, bz2, lzma)},
     "crlf": TEXT.replace("\n", "\r\n"), "cr": TEXT.replace("\n", "\r"), "no end": TEXT[:-1],
 }  # fmt: skip
@@ -84,10 +84,17 @@ def test_an_encoding_that_is_named():
     assert read(CSV.encode("cp1252"), format="csv", encoding="cp1252") == ROWS
 
 
+def test_utf_16_without_a_mark_can_be_named():
+    assert read(TEXT.encode("utf-16-be"), encoding="utf-16-be") == TEXT.split("\n")[:-1]
+
+
 @pytest.mark.parametrize(
     ("content", "format", "said"),
     [
-        (b"gr\xf6\xdfe\n", "text", "--encoding cp1252"),
+        (b"gr\xf6\xdfe\n", "text", "the byte 0xF6.*--encoding cp1252"),
+        (b"a,b\n1,2\n\xf6,3\n", "csv", "line 3 has the byte 0xF6.*--encoding cp1252"),
+        ("a\nb\n".encode("utf-16-le"), "text", "line 1 has a zero byte.*--encoding"),
+        ("a,b\n1,2\n".encode("utf-16-be"), "csv", "line 1 has a zero byte.*--encoding"),
         (gzip.compress(TEXT.encode())[:-9], "text", "cut off"),
         (bytes(100), "text", "is not text"),
         (b"[\n1]", "jsonl", "each line must be a whole value"),
@@ -98,7 +105,7 @@ def test_an_encoding_that_is_named():
         (b"abcde", "records:2", "1 bytes of a record"),
         (b"a,b\n1,2\n3,4\n", "parquet", "not a Parquet file"),
     ],
-    ids=range(10),
+    ids=range(13),
 )
 def test_what_cannot_be_read_says_why(content, format, said):
     with pytest.raises(loggos.JobError, match=said):

@@ -183,15 +183,17 @@ def test_files_that_cannot_be_read(tmp_path: Path) -> None:
         load(tmp_path)
     with pytest.raises(ConfigError, match=r"node.toml is not TOML: .*line 2"):
         load(write(tmp_path, "id = 1\nvoters = }\n"))
-    (tmp_path / "node.toml").write_bytes(bytes(100))
-    for text in (None, "id = " + "1" * 5_000, "x = " + "[" * 100_000):
-        if text is not None:
-            write(tmp_path, text)
+    for raw, fault in ((bytes(100), "line 1 has a zero byte"), (b'id = 1\ndata = "\xe9"', "line 2 has the byte 0xE9")):
+        (tmp_path / "node.toml").write_bytes(raw)
+        with pytest.raises(ConfigError, match=rf"node.toml is not text in UTF-8 \({fault}.*save it as UTF-8"):
+            load(tmp_path / "node.toml")
+    for text in ("id = " + "1" * 5_000, "x = " + "[" * 100_000):
+        write(tmp_path, text)
         with pytest.raises(ConfigError, match="is not TOML"):
             load(tmp_path / "node.toml")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_a_file_is_read_as_windows_editors_save_it(tmp_path: Path, encoding: str) -> None:
     text = 'id = 1\r\ndata = "données"\r\n[voters]\r\n1 = "127.0.0.1:2185"\r\n'
     (tmp_path / "node.toml").write_bytes(text.encode(encoding))

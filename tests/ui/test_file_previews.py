@@ -17,12 +17,19 @@ def preview(name, data):
     return preview_head(name, data[:SAMPLE_BYTES], is_whole=len(data) <= SAMPLE_BYTES)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
 @pytest.mark.parametrize("above", ["", "sep=;\r\n", "Sales\r\n\r\n"])
 def test_csv_is_read_as_spreadsheets_save_it(encoding, above):
     found = preview("a.CSV.gz", gzip.compress(f'{above}item;price\r\n"café;\r\nhot";1,50\r\ntea;2\r\n'.encode(encoding)))
     assert found.columns == [("item", ""), ("price", "")]
     assert found.rows == [["café;\nhot", "1,50"], ["tea", "2"]]
+
+
+@pytest.mark.parametrize(("encoding", "fault"), [("cp1250", "line 2 has the byte 0xA3"), ("utf-16-be", "line 1 has a zero byte")])
+def test_a_file_in_an_unknown_encoding_is_shown_in_hex_with_the_cause(encoding, fault):
+    found = preview("a.csv", "city\nŁódź\n".encode(encoding))
+    assert found.is_hex
+    assert fault in found.notes[0]
 
 
 def test_uneven_rows_keep_their_cells_and_a_cut_row_is_left_out():

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from loggos.base.addresses import join_address
-from loggos.base.errors import ConfigError
+from loggos.base.errors import ConfigError, InputError
 from loggos.cli.exit_codes import ExitCode, warn
 from loggos.cli.init_cluster import StartOptions, start_member
 from loggos.local.joining import ensure_member, is_running, save_seed
@@ -22,12 +22,16 @@ _TOKEN_CHARS_MAX: Final = 4_096
 
 def read_token(argument: str | None, file: Path | None) -> JoinToken | None:
     """Return the token in the file, or in the argument, or on standard input if that is "-". Raises ConfigError."""
+    from loggos.lib.tabular.text import decode_text
+
     try:
         if file is not None:
-            with open(file, encoding="ascii", errors="replace") as opened:
-                return parse_token(opened.read(_TOKEN_CHARS_MAX))
+            with open(file, "rb") as opened:
+                return parse_token(decode_text(opened.read(_TOKEN_CHARS_MAX), str(file)))
         if argument == "-":
-            return parse_token(sys.stdin.buffer.readline(_TOKEN_CHARS_MAX).decode("ascii", "replace"))
+            return parse_token(decode_text(sys.stdin.buffer.readline(_TOKEN_CHARS_MAX), "standard input"))
+    except InputError as error:
+        raise ConfigError(f"cannot read the join token: {error}") from None
     except OSError as error:
         raise ConfigError(f"cannot read the join token from {file or 'standard input'}: {error.strerror}") from None
     return parse_token(argument) if argument else None

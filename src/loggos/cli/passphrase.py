@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import getpass
 import os
 import sys
@@ -106,17 +105,19 @@ def _ask(prompt: str, why: str) -> str:
 
 
 def _read_text(file: Path) -> str:
-    """Return the text of a file in UTF-8, or in UTF-16 with a byte order mark, which PowerShell writes."""
+    """Return the text of a file, or of standard input for "-". Raises ConfigError."""
+    from loggos.lib.tabular.encoding import EncodingError, decode
+
     try:
         with open(0, "rb", closefd=False) if str(file) == "-" else file.open("rb") as stream:
             data = stream.read(_FILE_BYTES_MAX + 1)
         if len(data) > _FILE_BYTES_MAX:
             raise ConfigError(f"{file} has more than {_FILE_BYTES_MAX} bytes: name a file with only the passphrase")
-        return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8")
+        return "".join(decode([data], str(file)))
     except OSError as error:
         raise ConfigError(f"cannot read the passphrase from {file}: {error.strerror}: check --passphrase-file") from None
-    except UnicodeError:
-        raise ConfigError(f"the passphrase in {file} is not text: save it as UTF-8") from None
+    except EncodingError as error:
+        raise ConfigError(f"the passphrase in {error}") from None
 
 
 def _one_line(text: str, source: str) -> str:

@@ -468,6 +468,7 @@ def fit(
     data: Annotated[Path, typer.Argument(help="Two columns: load (users, threads, nodes) and throughput per second")],
     at: Annotated[list[float] | None, typer.Option(help="Predict at this load; may be repeated")] = None,
     force: Annotated[bool, typer.Option(help="Predict beyond twice the largest measured load")] = False,
+    encoding: Annotated[str, typer.Option(help="Encoding of a file without a byte-order mark [default: utf-8]")] = "",
     as_json: JsonOption = False,
 ) -> None:
     """Fit the universal scalability law to a load test, and predict throughput.
@@ -479,7 +480,7 @@ def fit(
     from loggos.planner.fit.models import AMDAHL, USL
     from loggos.planner.observe.loadtest import read_points
 
-    law = fit_models([USL, AMDAHL], read_points(data))
+    law = fit_models([USL, AMDAHL], read_points(data, encoding))
     predicted = {f"{load:g}": law.predict(load, force) for load in at or []}
     if as_json:
         answer: dict[str, Any] = {"model": law.model.name, "words": law.words, "r_squared": law.r_squared}

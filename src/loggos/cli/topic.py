@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from typer import Argument, Option
 
-from loggos.base.errors import ConfigError
+from loggos.base.errors import ConfigError, InputError
 from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.base.plurals import counted
 from loggos.cli.brokers import BrokerOptions, TopicName, brokers_of, kafka_settings, require_configured
@@ -26,6 +26,7 @@ from loggos.cli.framework import (
     YesOption,
     command_group,
 )
+from loggos.cli.input_lines import InputLines
 from loggos.cli.options import confirm
 from loggos.cli.probe import require_brokers, require_cluster, require_service
 from loggos.cli.record_options import KafkaConfigOption
@@ -177,20 +178,26 @@ def send(
         str, Option(help="How the key selects a partition: crc32 (as librdkafka) or murmur2 (as Java and kafka-python)")
     ] = "crc32",
     value: Annotated[str | None, Option(help="Send this as one record, instead of reading standard input")] = None,
+    raw: Annotated[bool, Option("--raw", help="Send the bytes of each line unchanged, even if they are not text")] = False,
 ) -> None:
-    """Send each line of standard input as a record.
+    """Send each line of standard input as a record in UTF-8.
 
     Example: echo hello | loggos topic send orders --key customer-7
     """
     raw_key = None if key is None else os.fsencode(key)
     with brokers.topic(name, partitioner) as topic:
-        lines = (line.rstrip(b"\n") for line in sys.stdin.buffer) if value is None else [os.fsencode(value)]
+        lines = InputLines(sys.stdin.buffer)
+        records = (line.rstrip(b"\n") for line in sys.stdin.buffer) if raw else iter(lines)
+        if value is not None:
+            records = iter([os.fsencode(value)])
         try:
-            count = topic.send_all(lines, key=None if raw_key is None else lambda line: raw_key)
+            count = topic.send_all(records, key=None if raw_key is None else lambda line: raw_key)
         except TopicError as error:
             if error.index is None:
                 raise
             raise TopicError(f"line {error.index + 1}: {error} (lines acknowledged: {error.acknowledged:,})") from None
+    if lines.failure:
+        raise InputError(f"{lines.failure} (lines acknowledged: {count:,})")
     print(f"{counted(count, 'record')} acknowledged", file=sys.stderr)
 
 

@@ -41,7 +41,10 @@ class ValueCodec(Generic[T]):
     def decode(self, data: bytes) -> T:
         """Decode stored data. Raises msgspec.DecodeError if it does not match the type."""
         if self.kind is str:
-            return data.decode("utf-8", "replace")  # type: ignore[return-value]
+            try:
+                return data.decode()  # type: ignore[return-value]
+            except UnicodeDecodeError as error:
+                raise msgspec.DecodeError(f"it is not text in UTF-8 (it has the byte 0x{data[error.start]:02X})") from None
         if self.kind is bytes:
             return data  # type: ignore[return-value]
         return msgspec.json.decode(data, type=self.kind)  # type: ignore[no-any-return]

@@ -6,7 +6,7 @@ from typing import Final
 
 BLOCK_BYTES: Final = 1 << 20  # input that a mapper processes at a time; small enough for the CPU cache
 BLOCK_ROWS: Final = 8_192  # the same in rows, for tables and topics
-HEAD_BYTES: Final = 64 << 10  # read to detect a file's compression, encoding and dialect
+HEAD_BYTES: Final = 64 << 10  # read to detect a file's compression, byte-order mark and dialect
 RECORD_BYTES_MAX: Final = 64 << 20
 FILE_COST_BYTES: Final = 256 << 10  # the cost of opening a file, when small files share a split
 TOPIC_RECORD_BYTES: Final = 256  # the assumed size of a topic's record

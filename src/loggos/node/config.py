@@ -292,7 +292,9 @@ def read(path: str | Path) -> dict[str, Any]:
         return tomllib.loads(decode_text(Path(path).read_bytes(), str(path)))
     except OSError as error:
         raise ConfigError(f"cannot read the configuration {path}: {error.strerror}: check the path and its permissions") from None
-    except (InputError, ValueError, RecursionError) as error:  # not text, not TOML, huge numbers, or too deeply nested
+    except InputError as error:
+        raise ConfigError(str(error)) from None
+    except (ValueError, RecursionError) as error:  # not TOML, huge numbers, or too deeply nested
         raise ConfigError(f"{path} is not TOML: {error}") from None
 
 

@@ -147,9 +147,11 @@ async def _form(http: HttpRequest, bytes_max: int) -> dict[str, str]:
                 body += chunk
                 if len(body) > bytes_max:
                     raise HTTPException(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"The input exceeds {bytes_max >> 10:,} KiB.")
-        return dict(parse_qsl(body.decode(errors="replace"), keep_blank_values=True, max_num_fields=FIELDS_MAX))
+        return dict(parse_qsl(body.decode(), keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX))
     except (TimeoutError, ClientDisconnect):
         raise HTTPException(HTTPStatus.REQUEST_TIMEOUT, "The request has not arrived in full: try again.") from None
+    except UnicodeDecodeError:
+        raise HTTPException(HTTPStatus.BAD_REQUEST, "The form is not text in UTF-8: send it in that encoding.") from None
     except ValueError:
         raise HTTPException(HTTPStatus.BAD_REQUEST, f"A form may have at most {FIELDS_MAX} fields.") from None
 

@@ -48,6 +48,9 @@ def test_another_encoding_must_be_named(query):
     with pytest.raises(SqlError, match="encoding='cp1252'"):
         query("FROM '@a.csv'", a_csv=SHEET.encode("cp1252"))
     assert query("FROM read_csv('@a.csv', encoding='cp1252')") == SHEET_ROWS
+    for source in ("'@a.csv'", "read_csv('@a.csv', all_varchar=true)", "read_json('@a.csv')"):
+        with pytest.raises(SqlError, match="line 1 has a zero byte"):
+            query(f"FROM {source}", a_csv='{"a": 1}\n'.encode("utf-16-le"))
 
 
 @pytest.mark.full

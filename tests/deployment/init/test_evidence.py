@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from loggos.base.errors import InputError
 from loggos.deployment.init.compose import draft_fleet_file
 from tests.deployment.init.test_init import BIND, HOST, drafted
 from tests.deployment.init.test_layouts import API, EXPRESS, GO, VITE, go_main, within
@@ -138,18 +139,27 @@ def test_the_name_of_a_module_stays_one_word(tmp_path, code):
 @pytest.mark.parametrize(
     ("name", "content"),
     [
-        (".env", b"\0encrypted\0\0\xff\x01" * 9),
+        (".env", b"\0GITCRYPT\0\0\xff\x01" * 9),
+        ("a.py", b"# coding: latin-1\nname = '\xe9'"),
         ("a.py", b"env" + b".a" * 990 + b"('A')"),
         ("a.py", b"static " * 35_000),
         ("a.py", b"\n" * 250_000),
         ("lib/package.json", b'{"main": "' + b"a" * 300 + b'"}'),
     ],
-    ids=["binary", "deep", "long line", "empty lines", "long name"],
+    ids=["encrypted", "declared encoding", "deep", "long line", "empty lines", "long name"],
 )
 def test_an_odd_file_does_not_hide_the_server(tmp_path, name, content):
     write_files(tmp_path, API | within("web", VITE) | {name: ""})
     (tmp_path / name).write_bytes(content)
     assert "uvicorn" in draft_fleet_file(tmp_path).get("service.web", "command")
+
+
+@pytest.mark.parametrize("name", [".env", "a.py"])
+def test_a_file_in_an_unknown_encoding_is_neither_misread_nor_passed_over(tmp_path, name):
+    write_files(tmp_path, API)
+    (tmp_path / name).write_text("CITY='Łódź'\n", "cp1250")
+    with pytest.raises(InputError, match=rf"{name} is not text in UTF-8 \(line 1 has the byte 0xA3"):
+        draft_fleet_file(tmp_path)
 
 
 @pytest.mark.parametrize(("own", "is_used"), [("", False), ("from production import *", True)])

@@ -119,7 +119,7 @@ def test_a_caller_can_locate_any_key() -> None:
     assert file.locate_queue("q", "weight") == "f:7"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_a_file_saved_on_windows_means_the_same(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "fleet.toml").write_text(EVERY_KEY.read_text(), encoding, newline="\r\n")
     assert read_fleet_file(tmp_path).specs == read_fleet_file(EVERY_KEY).specs

@@ -232,7 +232,7 @@ def test_files_may_be_gzip_and_must_be_text(tmp_path: Path) -> None:
     (tmp_path / "long.csv").write_bytes(b"x" * (2 << 20))
     for name, says in [
         ("cut.gz", "cannot be read"),
-        ("binary", "not a text file"),
+        ("binary", "is not text"),
         ("long.csv", "a line of more than"),
         ("absent.csv", "cannot be opened: No such file"),
         (".", "cannot be opened: Is a directory"),

@@ -84,8 +84,19 @@ def test_however_it_is_written_it_is_the_same(date: str, number: str, mark: str,
     assert_same(read(text_of(date, number, mark, above, quoted, heading)))
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
-def test_the_encoding_does_not_matter(tmp_path: Path, encoding: str) -> None:
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16-le"])
+def test_an_encoding_without_a_mark_is_asked_for(tmp_path: Path, encoding: str) -> None:
+    table = text_of("iso", "comma", ";", heading="Zeit;Größe")
+    exposition = '# TYPE load gauge\nload{city="Köln"} 1 1700000000000\n'
+    for text, name in ((table, "Größe"), (exposition, "Köln")):
+        (tmp_path / "load.txt").write_bytes(text.encode(encoding))
+        with pytest.raises(InputError, match=r"load.txt is not text in UTF-8 \(line .*--csv encoding="):
+            read_file(tmp_path / "load.txt")
+        assert name in repr(read_file(tmp_path / "load.txt", parse_csv_options([f"encoding={encoding}"])).series[0])
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_byte_order_mark_names_the_encoding(tmp_path: Path, encoding: str) -> None:
     text = text_of("iso", "comma", ";", heading="Zeit;Größe").replace("\n", "\r\n")
     (tmp_path / "load.txt").write_bytes(text.encode(encoding))
     seen = read_file(tmp_path / "load.txt")

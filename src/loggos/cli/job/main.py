@@ -25,7 +25,7 @@ Attempts = Annotated[int | None, Option(min=1, help="Attempts per task [default:
 Skip = Annotated[int | None, Option(min=0, help="Failing records that may be skipped [default: 0]")]
 Timeout = Annotated[float | None, SECONDS.option(help="How long a task may make no progress; 0 is no limit [default: 10m]")]
 Memory = Annotated[int | None, MEBIBYTES.option(help="Memory limit per worker [default: its share of the machine's]")]
-Encoding = Annotated[str | None, Option(help="Encoding of input text that is not UTF-8, UTF-16 or UTF-32")]
+Encoding = Annotated[str | None, Option(help="Encoding of input text without a byte-order mark [default: utf-8]")]
 Code = Annotated[str, Argument(metavar="FILE.py:NAME", help="The job in a Python file, or `sort` for the built-in sort")]
 Inputs = Annotated[list[str], Option(help="File, directory, pattern, URL or topic://NAME; repeatable")]
 Output = Annotated[str, Option(help="Output directory, which must not exist")]

@@ -225,7 +225,7 @@ class TopicReader(Generic[T]):
             raise TopicError(f"{where} does not match the type: {error}: read it with kind=bytes to see it") from None
         at = datetime.fromtimestamp(min(max(message.timestamp()[1], -1), _TIMESTAMP_MS_MAX) / 1000, UTC)
         raw_key = message.key()
-        key = None if raw_key is None else raw_key.decode("utf-8", "replace")
+        key = None if raw_key is None else raw_key.decode("utf-8", "backslashreplace")  # Different keys stay different.
         return Record(value, key, message.partition(), message.offset(), at, raw_key, data is None)
 
     def _store_last(self) -> None:

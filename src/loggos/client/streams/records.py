@@ -38,7 +38,7 @@ class Record(Generic[T]):
     """A record that was read from a topic.
 
     - `value`: the value, decoded as the topic's type. It is None for a tombstone.
-    - `key`: the key decoded as UTF-8, or None. `raw_key` holds its exact bytes.
+    - `key`: the key decoded as UTF-8, with `\\xNN` for any other byte, or None. `raw_key` holds its exact bytes.
     - `partition` and `offset`: the record's position.
     - `at`: the record's timestamp, in UTC.
     - `is_tombstone`: whether the record has no value, which deletes its key from a compacted topic.

@@ -16,6 +16,7 @@ from loggos.deployment.init.draft import WEB, Draft
 from loggos.deployment.init.ports import SERVES, listening
 from loggos.deployment.init.project import Project
 from loggos.fleet.specs.workloads import RELEASE
+from loggos.lib.tabular.text import first_lines
 
 # Packages that show that the project is a web server, and frameworks that render pages on the server side.
 SERVERS: Final = ("express", "fastify", "koa", "hono", "@nestjs/core", "@hapi/hapi", "@adonisjs/core", "@apollo/server", "sails")
@@ -107,8 +108,7 @@ def _head(project: Project, lock: str) -> str:
     """Return the beginning of a lock file, or "" if it does not exist."""
     if not project.has(lock):
         return ""
-    with (project.folder / lock).open(errors="replace") as file:
-        return file.read(_LOCK_HEAD_CHARS)
+    return "".join(first_lines(project.folder / lock, _LOCK_HEAD_CHARS))[:_LOCK_HEAD_CHARS]
 
 
 def add_node(draft: Draft, project: Project, root: Project, commands: dict[str, str]) -> dict[str, str]:

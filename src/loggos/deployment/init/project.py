@@ -12,13 +12,14 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
+from importlib.util import decode_source
 from pathlib import Path, PurePosixPath
 from typing import Any, Final, Literal
 
 from loggos.base.errors import InputError
-from loggos.fleet.code.folder import list_folder
+from loggos.fleet.code.folder import IGNORE_NAME, list_folder
 from loggos.fleet.code.requirements import toml_table
-from loggos.lib.tabular.text import read_small_text
+from loggos.lib.tabular.text import SETTINGS_BYTES_MAX, decode_text, read_bytes, read_small_text
 
 Language = Literal["python", "node", "go"]
 # the most modules that are searched, shallowest first, since entry points and settings are near the top
@@ -34,6 +35,7 @@ _NOT_DEPLOYED: Final = re.compile(
     r"(^|/)(_*tests?_*|spec|e2e|cypress|docs?|_?examples?|migrations|vendor|\.\w+)/"
     rf"|(^|/)(test_\w*|tests|conftest|{SETTINGS_MODULE})\.py|_test\.go|\.(test|spec|min|d)\.\w+$|(playwright|cypress|jest)\.config"
 )
+_GIT_CRYPT: Final = b"\0GITCRYPT\0"  # begins a file that git-crypt has encrypted
 _BROWSER_CODE: Final = re.compile(r"(^|/)(public|static|dist|build)/")
 # The requirements for development in TOML: an array such as `dev = [...]`, or a whole table such as [dev-packages].
 _NOT_INSTALLED: Final = re.compile(
@@ -46,7 +48,8 @@ _REQUIREMENT_FILES: Final = (
     "requirements/*.txt",
     "pyproject.toml",
     "Pipfile",
-    "setup.*",
+    "setup.py",
+    "setup.cfg",
 )
 
 
@@ -66,12 +69,10 @@ class Project:
         return read_small_text(self.folder / name) if self.has(name) else ""
 
     def texts(self, *patterns: str) -> str:
-        """Return the text of all files that match a glob pattern, without those that are not text, such as an encrypted .env."""
-        texts = []
-        for path in (path for pattern in patterns for path in sorted(self.folder.glob(pattern)) if path.is_file()):
-            with suppress(InputError):
-                texts.append(read_small_text(path))
-        return "\n".join(texts)
+        """Return the text of all files that match a glob pattern, without those that git-crypt has encrypted."""
+        paths = (path for pattern in patterns for path in sorted(self.folder.glob(pattern)) if path.is_file())
+        contents = [(read_bytes(path, SETTINGS_BYTES_MAX), str(path)) for path in paths]
+        return "\n".join(decode_text(raw, source) for raw, source in contents if not raw.startswith(_GIT_CRYPT))
 
     @cached_property
     def copies(self) -> dict[str, str]:
@@ -135,8 +136,17 @@ class Project:
         # Go's directives, which begin with //go:, are kept.
         comment = re.compile(r"(?m)^[ \t]*#.*" if self.language == "python" else r"(?m)^[ \t]*(//(?!go:)|/?\* ).*")
         sources = self.copies | {name: name for name in names[:MODULES_MAX]}
-        texts = {name: (self.folder / source).read_text("utf-8-sig", "replace") for name, source in sources.items()}
+        texts = {name: self._source_code(self.folder / source) for name, source in sources.items()}
         return {name: _bounded(comment.sub("", text)) for name, text in texts.items()}
+
+    def _source_code(self, path: Path) -> str:
+        raw = path.read_bytes()
+        if raw.startswith(_GIT_CRYPT):
+            return ""
+        if self.language == "python":
+            with suppress(SyntaxError, ValueError, LookupError):
+                return decode_source(raw)  # A module may declare its encoding (PEP 263).
+        return decode_text(raw, str(path), "utf-8", f"save it as UTF-8, or list it in {IGNORE_NAME} if it is not deployed")
 
     def search(self, pattern: str) -> Iterator[tuple[str, re.Match[str]]]:
         """Yield each match in the modules, with its module's path."""

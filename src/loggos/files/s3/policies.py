@@ -14,6 +14,7 @@ import msgspec
 
 from loggos.files.objects.public import Rules
 from loggos.files.s3.errors import S3Error
+from loggos.lib.tabular.encoding import encoding_of
 
 BYTES_MAX: Final = 20 << 10  # as in S3
 _READ: Final = "s3:getobject"
@@ -110,7 +111,8 @@ def _parse_statement(bucket: str, statement: _Statement) -> tuple[list[str], lis
 def parse(bucket: str, document: bytes) -> Rules:
     """Return the rules of a bucket's policy. Raises S3Error."""
     try:
-        text = document.decode(json.detect_encoding(document))
+        encoding, mark_bytes = encoding_of(document)
+        text = document[mark_bytes:].decode(encoding)
         written = msgspec.convert(json.loads(text, object_pairs_hook=_without_repeats), _Policy).statement
         statements = written if isinstance(written, list) else [written]
         parsed = [_parse_statement(bucket, statement) for statement in statements]

@@ -82,6 +82,16 @@ def unquote_url(text: str) -> str:
     return text if text.isascii() and "%" not in text else unquote_to_bytes(text.encode("latin-1")).decode(errors="replace")
 
 
+def _check_utf8(text: str) -> None:
+    """Raise FilesError unless a part of a URL is UTF-8. With replacement characters, two names would mean one file."""
+    if "%" in text or not text.isascii():
+        try:
+            unquote_to_bytes(text.encode("latin-1")).decode()
+        except UnicodeDecodeError as error:
+            reason = f"The URL is not UTF-8 (it has the byte 0x{error.object[error.start]:02X}): encode names in UTF-8"
+            raise FilesError(ErrorKind.ARGUMENT, reason) from None
+
+
 @lru_cache(HTTP_PARSE_CACHE_SIZE)
 def _parameter(text: str) -> tuple[str, str]:
     """Parse one `name=value` of a query. Most of them recur, also where a path or an offset makes each query different."""
@@ -110,6 +120,8 @@ class WebHdfsCall:
         self.request = request
         self.query = query
         self.session: Session | None = None
+        _check_utf8(path)
+        _check_utf8(query)
         self.params = parameters(query)
         self.op = self.text("op").upper()
         check = paths.validate if self.op in ("CREATE", "MKDIRS", "CREATESYMLINK") else paths.validate_for_lookup

@@ -53,8 +53,8 @@ def registry_settings(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def _assignments(path: Path) -> list[tuple[str, str]]:
-    """Return the lines NAME = VALUE of a file as pairs, or none if it cannot be read."""
+    """Return the lines NAME = VALUE of a file as pairs, or none if it cannot be read. A variable gets the same bytes."""
     try:
-        return re.findall(r"""(?m)^ *([\w-]+) *= *["']?(.*?)["']?\s*$""", path.read_text(errors="replace"))
+        return re.findall(r"""(?m)^ *([\w-]+) *= *["']?(.*?)["']?\s*$""", os.fsdecode(path.read_bytes()))
     except OSError:
         return []

@@ -5,7 +5,6 @@ An unreadable record is returned as a `BadRecord`, which the job may skip.
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 from collections.abc import Callable, Iterator
@@ -21,13 +20,14 @@ from loggos.jobs.directories import resolve_url
 from loggos.jobs.inputs import text, topics
 from loggos.jobs.limits import BLOCK_BYTES, BLOCK_ROWS, RECORD_BYTES_MAX
 from loggos.jobs.records import InputRange, JobError
+from loggos.lib.tabular.encoding import encoding_of
 from loggos.lib.tabular.row_dicts import BadRecord, CsvOptions, RecordReader
+from loggos.lib.tabular.streams import NAME_THE_ENCODING
 
 INTERMEDIATE: Final = "passed"  # the format of the previous step's output
 LINES: Final = ("text", "bytes", "jsonl")
 _KNOWN: Final = re.compile(r"text|bytes|jsonl|parquet|records:[1-9][0-9]{0,6}")
 _BATCH_BYTES: Final = 8 * BLOCK_BYTES  # of a Parquet batch with wide rows
-_NO_UTF8: Final = "it is not UTF-8: name the file's encoding, as with --encoding cp1252"
 
 
 def csv_options(format: str) -> CsvOptions | None:
@@ -52,9 +52,9 @@ def check(format: str, encoding: str) -> None:
     if not _KNOWN.fullmatch(format) and csv_options(format) is None:
         raise JobError(f"there is no format {format!r}: give text, bytes, jsonl, csv, tsv, parquet or records:SIZE")
     try:
-        codecs.lookup(encoding or "utf-8")
-    except LookupError:
-        raise JobError(f"there is no encoding {encoding!r}: give one that Python knows, such as cp1252") from None
+        encoding_of(b"", encoding)
+    except InputError as error:
+        raise JobError(str(error)) from None
 
 
 def has_columns(format: str) -> bool:
@@ -71,11 +71,15 @@ def arrow() -> Any:
     return pyarrow
 
 
+def _not_utf8(line: bytes, error: UnicodeDecodeError) -> BadRecord:
+    return BadRecord(line, f"it is not UTF-8 (it has the byte 0x{line[error.start]:02X}): {NAME_THE_ENCODING}")
+
+
 def _text(line: bytes) -> str | BadRecord:
     try:
         return line.decode()
-    except UnicodeDecodeError:
-        return BadRecord(line, _NO_UTF8)
+    except UnicodeDecodeError as error:
+        return _not_utf8(line, error)
 
 
 def _json(line: bytes) -> Any:
@@ -84,8 +88,8 @@ def _json(line: bytes) -> Any:
     except (ValueError, msgspec.MsgspecError, RecursionError):
         try:
             return json.loads(line.decode())  # Unlike msgspec, this accepts NaN as Python writes it.
-        except UnicodeDecodeError:
-            return BadRecord(line, _NO_UTF8)
+        except UnicodeDecodeError as error:
+            return _not_utf8(line, error)
         except (ValueError, RecursionError) as error:
             return BadRecord(line, f"it is not JSON ({error}): each line must be a whole value")
 
@@ -112,10 +116,11 @@ class InputReader:
         """Return whether a list from `records` contains a BadRecord, the placeholder for a record that could not be parsed."""
         return records is not self._last_valid_block and BadRecord in map(type, records)
 
-    def blocks(self, input_range: InputRange) -> Iterator[bytes]:
+    def blocks(self, input_range: InputRange, *, is_text: bool = False) -> Iterator[bytes]:
         """Yield `input_range`, a part of a file or topic, in chunks of unparsed bytes that end at record boundaries.
 
-        For a file, raises JobError unless its records are lines or have a fixed size.
+        For a file, raises JobError unless its records are lines or have a fixed size. With `is_text`, even the format
+        bytes rejects a file that begins like binary data or like UTF-16 without a byte-order mark.
         """
         if topics.is_topic(input_range.url):
             return (b"\n".join([*values, b""]) for values in topics.values(input_range))
@@ -123,7 +128,7 @@ class InputReader:
             return text.fixed_size_records(input_range, self.record_bytes)
         if self._format not in LINES:
             raise JobError("only lines and records of one size come as bytes: use map or map_batch for this step")
-        return text.lines(input_range, self._encoding, is_text=self._format != "bytes")
+        return text.lines(input_range, self._encoding, is_text=is_text or self._format != "bytes")
 
     def records(self, input_range: InputRange) -> Iterator[list[Any]]:
         """Yield the parsed records of `input_range`, which is a part of a file or of a topic, in lists of bounded size."""

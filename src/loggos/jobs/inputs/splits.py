@@ -24,6 +24,7 @@ from loggos.jobs.inputs import formats, text, topics
 from loggos.jobs.limits import FILE_COST_BYTES, HEAD_BYTES, MAPS_MAX, RECORD_BYTES_MAX
 from loggos.jobs.records import InputRange, JobError, JobSpec, PartitionColumn, Split
 from loggos.lib.tabular.datasets import are_integers, is_data, partition_values
+from loggos.lib.tabular.encoding import encoding_of
 from loggos.lib.tabular.headers import PartLayout, header_warning, part_layouts
 from loggos.lib.tabular.streams import compression_of
 
@@ -141,7 +142,7 @@ def _ranges(file: _File, format: str, encoding: str, range_bytes: int) -> Iterat
     size = file.info["size"]
     if size > range_bytes and format != "parquet":
         head = fs.cat_file(path, start=0, end=min(HEAD_BYTES, size))
-        is_recoded = format in formats.LINES and not text.layout_of(head, encoding).is_splittable
+        is_recoded = format in formats.LINES and not text.is_splittable(head, encoding)
         if formats.csv_options(format) or compression_of(head) or is_recoded:
             range_bytes = size
     blocks = fs.block_locations(path) if size > FILE_COST_BYTES and hasattr(fs, "block_locations") else []
@@ -211,7 +212,7 @@ def _by_lines(files: list[_File], count: int) -> tuple[Split, ...]:
         if size > RECORD_BYTES_MAX:
             raise JobError(f"{path} has more than {RECORD_BYTES_MAX >> 20} MiB: NLineInputFormat is for short lists")
         content = resolve_url(file.url)[0].cat_file(path)
-        if compression_of(content) or text.layout_of(content[:HEAD_BYTES], "").encoding:
+        if compression_of(content) or encoding_of(content)[0] != "utf-8":
             raise JobError(f"{path} is compressed or not UTF-8, and NLineInputFormat cannot cut it: save it as plain text")
         starts = list(accumulate(map(len, content.splitlines(keepends=True)), initial=0))[:-1:count]
         ranges += [InputRange(file.url, path, start, end, size, _version(file.info)) for start, end in pairwise([*starts, size])]

@@ -8,40 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import IO, NamedTuple
+from typing import IO
 
 from loggos.base.errors import InputError
 from loggos.jobs.directories import resolve_url
 from loggos.jobs.limits import BLOCK_BYTES, HEAD_BYTES, RECORD_BYTES_MAX
 from loggos.jobs.records import InputRange
-from loggos.lib.tabular.encoding import encoding_of, has_cr_line_ends
-from loggos.lib.tabular.streams import decompressed, recoded, split_lines
+from loggos.lib.tabular.encoding import encoding_of
+from loggos.lib.tabular.streams import decoded, decompressed, has_cr_line_ends, split_lines
 
 
-class TextLayout(NamedTuple):
-    """A text file's encoding and line ends, as detected from its first bytes.
-
-    `encoding` is "" unless the file must be transcoded to UTF-8. `bom_bytes` is the size of its byte-order mark.
-    """
-
-    encoding: str
-    bom_bytes: int
-    has_cr_line_ends: bool
-    is_binary: bool
-
-    @property
-    def is_splittable(self) -> bool:
-        """Whether a reader can start in the middle of the file."""
-        return not self.encoding and not self.has_cr_line_ends
-
-
-def layout_of(head: bytes, configured: str) -> TextLayout:
-    """Detect a text file's encoding and line ends from its first bytes.
-
-    `configured` is the encoding that the user named, or "".
-    """
-    encoding, bom_bytes = encoding_of(head, configured)
-    return TextLayout("" if encoding == "utf-8" else encoding, bom_bytes, has_cr_line_ends(head, encoding), not encoding)
+def is_splittable(head: bytes, encoding: str) -> bool:
+    """Return whether a reader can start in the middle of a file that begins with `head`. `encoding` is the user's, or ""."""
+    return encoding_of(head, encoding)[0] == "utf-8" and not has_cr_line_ends(head)
 
 
 @contextmanager
@@ -80,18 +59,14 @@ def _read_range(file: IO[bytes], input_range: InputRange, bom_bytes: int) -> Ite
             return
 
 
-def _utf8_blocks(
-    file: IO[bytes], head: bytes, input_range: InputRange, layout: TextLayout, *, is_text: bool = True
-) -> Iterator[bytes]:
-    if layout.is_binary and is_text:
-        advice = "name its --format (parquet, records:SIZE, bytes) or its --encoding, or leave it out"
-        raise InputError(f"{input_range.path} is not text: {advice}")
-    blocks = (
-        _whole(file, head[layout.bom_bytes :])
-        if input_range.end - input_range.start == input_range.size
-        else _read_range(file, input_range, layout.bom_bytes)
-    )
-    return recoded(blocks, layout.encoding, input_range.path) if layout.encoding else blocks
+def _utf8_blocks(file: IO[bytes], head: bytes, input_range: InputRange, named: str) -> Iterator[bytes]:
+    """Yield a range in UTF-8. A file that should be UTF-8 already is not decoded, and its records are checked when parsed."""
+    encoding, bom_bytes = encoding_of(head, named)
+    if encoding != "utf-8":
+        return (text.encode() for text in decoded(_whole(file, head), input_range.path, named))
+    if input_range.end - input_range.start == input_range.size:
+        return _whole(file, head[bom_bytes:])
+    return _read_range(file, input_range, bom_bytes)
 
 
 def _too_long(input_range: InputRange) -> InputError:
@@ -101,20 +76,21 @@ def _too_long(input_range: InputRange) -> InputError:
 def exact_lines(input_range: InputRange, encoding: str) -> Iterator[str]:
     """Yield the lines of a whole file with their original line ends, because a line end inside a quoted CSV field is data."""
     with open_decompressed(input_range) as (file, head):
-        blocks = _utf8_blocks(file, head, input_range, layout_of(head, encoding))
-        yield from split_lines(blocks, input_range.path, RECORD_BYTES_MAX)
+        yield from split_lines(decoded(_whole(file, head), input_range.path, encoding), input_range.path, RECORD_BYTES_MAX)
 
 
 def lines(input_range: InputRange, encoding: str, *, is_text: bool = True) -> Iterator[bytes]:
     """Yield the input in chunks of whole UTF-8 lines, each ending in a line feed.
 
-    With `is_text`, a binary file raises InputError.
+    With `is_text`, a file that has a zero byte in its head raises InputError.
     """
     with open_decompressed(input_range) as (file, head):
-        layout = layout_of(head, encoding)
+        if is_text and b"\0" in head:
+            next(decoded([head], input_range.path, encoding))  # raises, unless a mark or the user names the encoding
+        has_cr = has_cr_line_ends(head)
         rest = b""
-        for block in _utf8_blocks(file, head, input_range, layout, is_text=is_text):
-            block = block.replace(b"\r", b"\n") if layout.has_cr_line_ends else block
+        for block in _utf8_blocks(file, head, input_range, encoding):
+            block = block.replace(b"\r", b"\n") if has_cr else block
             if end := block.rfind(b"\n") + 1:
                 whole = b"".join((rest, memoryview(block)[:end]))
                 rest = block[end:]

@@ -106,7 +106,7 @@ class CommandStep(Step):
         """
         self._reject_container(input_range)
         if not self.lines_per_split or self.conf.get("stream.map.input.ignoreKey", "").lower() == "true":
-            return attempt.reader.blocks(input_range)
+            return attempt.reader.blocks(input_range, is_text=True)
         offset = input_range.start
         keyed = []
         data = resolve_url(input_range.url)[0].cat_file(input_range.path, start=input_range.start, end=input_range.end)

@@ -1,7 +1,7 @@
 """Reads tabular text as people and spreadsheets save it. Jobs, measurements, load tests and traces all use this package.
 
-    encoding.py         detects a file's encoding
-    text.py             reads a file's lines, with any encoding and line ends, and gzip
+    encoding.py         turns bytes into text: UTF-8, or what a byte-order mark or an option names
+    text.py             reads a file's lines, with any line ends, and gzip
     streams.py          decompresses and decodes an open file, for jobs and SQL
     delimited.py        the CSV reader, which detects the delimiter, quoting and titles
     row_dicts.py        rows as dicts of text, for jobs and SQL

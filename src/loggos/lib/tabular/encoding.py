@@ -1,14 +1,15 @@
-"""The project's encoding detector: how a text file is stored, judged by its first bytes.
-
-A byte-order mark decides first, then an encoding that the user named. UTF-16 without a mark is recognised by its zero bytes.
-Everything else is assumed to be UTF-8; the caller decides what to do with bytes that turn out not to be.
-"""
+"""Turns bytes into text. A file is UTF-8, unless a byte-order mark or the user names another encoding. Nothing is guessed."""
 
 from __future__ import annotations
 
 import codecs
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
+from loggos.base.errors import InputError
+
+SAVE_AS_UTF8: Final = "save it as UTF-8"
 # UTF-32 comes first, because its little-endian mark begins with that of UTF-16.
 _MARKS: Final = (
     (codecs.BOM_UTF32_LE, "utf-32-le"),
@@ -17,31 +18,54 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-_SAMPLE_BYTES: Final = 4096
-_PARQUET: Final = b"PAR1\x15"  # a Parquet file of text columns has too few zero bytes to be recognised by them
 
 
-def encoding_of(begin: bytes, named: str = "") -> tuple[str, int]:
-    """Return the text encoding of a file that begins with these bytes ("" if it is binary) and the size of its byte-order mark.
+class EncodingError(InputError):
+    """Input is not text in its encoding. `cause` is the message without the input's name and the advice."""
 
-    `named` is the encoding that the user specified, which applies unless there is a byte-order mark.
+    cause = ""
+
+
+def encoding_of(head: bytes, named: str = "") -> tuple[str, int]:
+    """Return the encoding of a file that begins with `head`, and the size of its byte-order mark, which overrides `named`.
+
+    Raises InputError if `named` is no text encoding.
     """
-    for mark, encoding in _MARKS:
-        if begin.startswith(mark):
-            return encoding, len(mark)
-    if begin.startswith(_PARQUET):
-        return "", 0
-    if named:
-        return codecs.lookup(named).name, 0
-    sample = begin[:_SAMPLE_BYTES]
-    for encoding, high, low in (("utf-16-le", sample[1::2], sample[::2]), ("utf-16-be", sample[::2], sample[1::2])):
-        if len(sample) >= 4 and high.count(0) > 0.9 * len(high) and low.count(0) < 0.1 * len(low):
-            return encoding, 0
-    is_binary = sample.count(0) > len(sample) // 100 + 1
-    return ("" if is_binary else "utf-8"), 0
+    try:
+        "a".encode(named or "utf-8")  # Unlike a lookup, this rejects codecs such as base64.
+    except (LookupError, ValueError):
+        raise InputError(f"there is no encoding {named!r}: give one that Python knows, such as cp1252") from None
+    marked = ((encoding, len(mark)) for mark, encoding in _MARKS if head.startswith(mark))
+    return next(marked, (codecs.lookup(named or "utf-8").name, 0))
 
 
-def has_cr_line_ends(begin: bytes, encoding: str) -> bool:
-    """Return whether lines end with a lone carriage return, as on the classic Mac OS."""
-    text = begin.decode(encoding, "ignore") if encoding.startswith(("utf-16-", "utf-32-")) else begin.decode("latin-1")
-    return "\r" in text and "\n" not in text
+def decode(blocks: Iterable[bytes], source: str, named: str = "", advice: str = SAVE_AS_UTF8) -> Iterator[str]:
+    """Yield the text of each block of a file. Raises EncodingError, which names `source`, the line and the byte.
+
+    A zero byte is an error unless the user has named the encoding, since UTF-16 without a mark can be valid UTF-8.
+    """
+    blocks = iter(blocks)
+    head = next(blocks, b"")
+    encoding, mark_bytes = encoding_of(head, named)
+    decoder = codecs.getincrementaldecoder(encoding)()
+    line = 1
+    for block in chain([head[mark_bytes:]], blocks, [None]):
+        fault = ""
+        try:
+            text = decoder.decode(block or b"", final=block is None)
+        except UnicodeDecodeError as error:
+            text = error.object[: error.start].decode(encoding, "replace")  # only to count its lines
+            fault = f"the byte 0x{error.object[error.start]:02X}"
+        except UnicodeError:  # from the codecs utf-16 and utf-32
+            text = ""
+            fault = "no byte-order mark"
+        if not named and "\0" in text:
+            text = text.partition("\0")[0]
+            fault = "a zero byte, as in binary data or in UTF-16 without a byte-order mark"
+        line += text.count("\n") or text.count("\r")
+        if fault:
+            cause = f"not text in {encoding.upper()} (line {line} has {fault})"
+            failure = EncodingError(f"{source} is {cause}: {advice}")
+            failure.cause = cause
+            raise failure
+        yield text

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import codecs
 import io
 import lzma
 import re
 import zipfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import IO, Final
 
@@ -16,7 +15,9 @@ from fsspec.compression import compr
 
 from loggos.base.errors import InputError
 from loggos.base.extras import install_advice
+from loggos.lib.tabular.encoding import decode
 
+NAME_THE_ENCODING: Final = "save it as UTF-8, check its --format, or name its encoding, as with --encoding cp1252"
 _COMPRESSED: Final = re.compile(
     rb"(?P<gzip>\x1f\x8b\x08[\x00-\x1f])|(?P<bz2>BZh[1-9](?:1AY&SY|\x17rE8P))|(?P<xz>\xfd7zXZ\x00)|(?P<zip>PK\x03\x04)"
     rb"|(?P<zstd>\x28\xb5\x2f\xfd)|(?P<lz4>\x04\x22\x4d\x18)"
@@ -59,26 +60,24 @@ def _decompress(file: IO[bytes], compression: str, path: str) -> IO[bytes]:
     return unpacked
 
 
-def recoded(blocks: Iterator[bytes], encoding: str, path: str) -> Iterator[bytes]:
-    """Yield the blocks in UTF-8. Raises InputError if they are not in `encoding`."""
-    try:
-        for text in codecs.iterdecode(blocks, encoding):
-            yield text.encode()
-    except UnicodeError as error:
-        raise InputError(f"{path} is not in {encoding} ({error}): name its encoding with --encoding") from None
+def has_cr_line_ends(head: bytes) -> bool:
+    """Return whether the lines of a file that begins with `head` end with a lone carriage return, as on the classic Mac OS."""
+    return b"\r" in head and b"\n" not in head
 
 
-def split_lines(blocks: Iterator[bytes], path: str, line_chars_max: int) -> Iterator[str]:
-    """Yield the lines of UTF-8 blocks with their original line ends. Raises InputError."""
+def decoded(blocks: Iterable[bytes], path: str, encoding: str) -> Iterator[str]:
+    """Yield the text of a file's blocks. `encoding` is the one that the user named, or "". Raises InputError."""
+    return decode(blocks, path, encoding, NAME_THE_ENCODING)
+
+
+def split_lines(texts: Iterable[str], path: str, line_chars_max: int) -> Iterator[str]:
+    """Yield the lines in the pieces of a text, with their original line ends. Raises InputError."""
     rest = ""
-    try:
-        for text in codecs.iterdecode(blocks, "utf-8"):
-            # The last line is held back: it may be incomplete, or end between a carriage return and a line feed.
-            *complete, rest = io.StringIO(rest + text, newline="").readlines()
-            yield from complete
-            if len(rest) > line_chars_max:
-                raise InputError(f"{path} has a line of more than {line_chars_max >> 20} MiB: is its --format right?")
-    except UnicodeDecodeError:
-        raise InputError(f"{path} is not UTF-8: name its encoding, as with --encoding cp1252") from None
+    for text in filter(None, texts):
+        # The last line is held back: it may be incomplete, or end between a carriage return and a line feed.
+        *complete, rest = io.StringIO(rest + text, newline="").readlines()
+        yield from complete
+        if len(rest) > line_chars_max:
+            raise InputError(f"{path} has a line of more than {line_chars_max >> 20} MiB: is its --format right?")
     if rest:
         yield rest

@@ -1,6 +1,7 @@
 """Readers that turn recorded measurements into `Series`, and report every data quality problem as a `Finding`.
 
 findings.py               findings, and the `Observation` that every reader returns
+data_files.py             opens a file as text
 format_detection.py       picks the reader for a file by its content
 series_builder.py         collects unordered points into sorted series
 csvfile.py                tables; helped by column_detection.py, timecolumn.py and csv_fast_path.py

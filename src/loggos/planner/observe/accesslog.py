@@ -17,8 +17,7 @@ from typing import Final
 import numpy as np
 
 from loggos.base.errors import InputError
-from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
-from loggos.lib.tabular.text import TextLines
+from loggos.planner.observe.data_files import data_lines
 from loggos.planner.observe.dates import parse_timestamp
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
 from loggos.planner.observe.request_aggregation import RequestAggregator
@@ -38,14 +37,14 @@ def is_access_log(first_lines: list[str]) -> bool:
     return bool(lines) and sum(_parse_line(line) is not None for line in lines) * 2 > len(lines)
 
 
-def read_access_log(path: Path) -> Observation:
+def read_access_log(path: Path, encoding: str = "") -> Observation:
     """Read an HTTP access log into time series of request rate, failures and latency, with one point per minute.
 
     Raises InputError if most lines are not log entries.
     """
     finding_log = FindingLog()
     source = str(path)
-    lines = TextLines(path, OBSERVE_LINE_BYTES_MAX)
+    lines = data_lines(path, encoding)
     requests = RequestAggregator(source, STEP_S)
     memo: dict[str, tuple[float, bool]] = {}
     number = bad = naive = 0

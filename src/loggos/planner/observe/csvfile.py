@@ -18,14 +18,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from loggos.base.errors import InputError
-from loggos.base.limits import OBSERVE_LINE_BYTES_MAX, OBSERVE_POINTS_MAX, OBSERVE_SERIES_MAX
+from loggos.base.limits import OBSERVE_POINTS_MAX, OBSERVE_SERIES_MAX
 from loggos.lib.tabular import number_formats
 from loggos.lib.tabular.sheet import CsvHints, PlainRows, RowBlock, Sheet
 from loggos.lib.tabular.text import TextLines
 from loggos.planner.observe.column_detection import UNIT_LABEL, ColumnDetector, ColumnLayout, RequestedColumns, split_unit
 from loggos.planner.observe.csv_fast_path import parse_plain_columns
+from loggos.planner.observe.data_files import data_lines
 from loggos.planner.observe.dates import DateOrder
-from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Observation, Severity, series_label
+from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity, series_label
 from loggos.planner.observe.quantities import GENERIC_NAMES, Form, quantity_of
 from loggos.planner.observe.sar_cloudwatch import cloudwatch_unit
 from loggos.planner.observe.series_builder import VALUE_MAX, Duplicates, Labels, note_gaps, sort_and_deduplicate
@@ -45,7 +46,8 @@ class CsvFormat:
 
     `units` maps column names to units, and "" to the unit of every load. `zone` applies to times without a zone. `time_unit` is
     the unit of numeric times, such as "ms". `decimal` is "," for numbers such as 1,5. `dates` is "day" or "month", whichever
-    comes first in 03/04/2026. `duplicates` selects how several values at one time are merged.
+    comes first in 03/04/2026. `duplicates` selects how several values at one time are merged. `encoding` is that of a
+    file without a byte-order mark, and is never detected.
     """
 
     delimiter: str | None = None
@@ -59,6 +61,7 @@ class CsvFormat:
     decimal: str | None = None
     duplicates: Duplicates = "last"
     dates: DateOrder | None = None
+    encoding: str = ""
 
     def __post_init__(self) -> None:
         if self.delimiter is not None and len(self.delimiter) != 1:
@@ -76,14 +79,7 @@ def read_csv(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
 
     Raises InputError if the file is missing or binary, or has no readable times or values.
     """
-    finding_log = FindingLog()
-    lines = TextLines(Path(path), OBSERVE_LINE_BYTES_MAX)
-    found = parse_csv(lines, str(path), wanted, finding_log)
-    if not lines.used_fallback_encoding:
-        return found
-    what = "the file is not valid UTF-8: assuming Windows-1252"
-    note = Finding(FindingKind.FORMAT, Severity.NOTE, what, str(path), "save the file as UTF-8 if letters look wrong")
-    return replace(found, findings=(*found.findings, note))
+    return parse_csv(data_lines(Path(path), wanted.encoding if wanted else ""), str(path), wanted)
 
 
 def parse_csv(

@@ -51,12 +51,12 @@ def is_datadog(first_lines: Sequence[str]) -> bool:
     return is_json(first_lines) and _OWN_KEYS.search("".join(first_lines)) is not None
 
 
-def read_datadog(path: Path) -> Observation:
+def read_datadog(path: Path, encoding: str = "") -> Observation:
     """Read a saved response into time series that are named by their queries. Raises InputError if it holds no points."""
     finding_log = FindingLog()
     source = str(path)
     builder = SeriesBuilder(source, finding_log)
-    response = decode_json(read_json_document(path), _Response, source, "response of Datadog's API")
+    response = decode_json(read_json_document(path, encoding), _Response, source, "response of Datadog's API")
     for result in response.series:
         unit = "/".join(_UNITS.get(part.name, part.name) for part in result.unit or () if part is not None)
         name = result.expression or f"{result.metric}{{{result.scope}}}"

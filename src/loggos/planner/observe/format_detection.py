@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,6 +17,7 @@ from loggos.lib.tabular.sheet import Sheet
 from loggos.lib.tabular.text import first_lines, read_small_text
 from loggos.planner.observe.accesslog import is_access_log, read_access_log
 from loggos.planner.observe.csvfile import CsvFormat, read_csv
+from loggos.planner.observe.data_files import NAME_THE_ENCODING
 from loggos.planner.observe.datadog import is_datadog, read_datadog
 from loggos.planner.observe.findings import Observation
 from loggos.planner.observe.jsonfile import is_json
@@ -32,7 +34,7 @@ _COMMENT: Final = re.compile(r"#\s*(HELP|TYPE|UNIT|EOF)\b")
 
 _BOOLEANS: Final = {"yes": True, "true": True, "1": True, "no": False, "false": False, "0": False}
 _TEXTS: Final = {"delimiter": "delimiter", "time": "time_column", "decimal": "decimal", "dates": "dates", "zone": "zone",
-                 "time_unit": "time_unit", "duplicates": "duplicates"}  # fmt: skip
+                 "time_unit": "time_unit", "duplicates": "duplicates", "encoding": "encoding"}  # fmt: skip
 _LISTS: Final = {"values": "value_columns", "labels": "label_columns"}
 FORMAT_KEYS: Final = (*_TEXTS, *_LISTS, "header", "unit")
 
@@ -40,21 +42,23 @@ FORMAT_KEYS: Final = (*_TEXTS, *_LISTS, "header", "unit")
 def read_file(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
     """Read a file of measurements into time series, detecting its format: CSV, an access log, Prometheus data and others.
 
-    `wanted` holds the user's CSV settings. Raises InputError if the file is not CSV, and they set more than units.
+    `wanted` holds the user's CSV settings. Raises InputError if the file is not CSV, and they set more than units and encoding.
     """
     path = Path(path)
-    begin = first_lines(path, _SNIFF_LINES)
+    encoding = wanted.encoding if wanted else ""
+    begin = first_lines(path, _SNIFF_LINES, encoding, NAME_THE_ENCODING)
+    layout = wanted and replace(wanted, encoding="")
     for kind, matches, read in FORMATS:
         if begin and matches(begin):
-            units = only_units(wanted, f"{path} is {kind}")
-            return with_units(read(path), units)
-    if wanted is None and begin:
+            units = only_units(layout, f"{path} is {kind}")
+            return with_units(read(path, encoding), units)
+    if layout in (None, CsvFormat()) and begin:
         try:
             names = Sheet(iter(begin), str(path)).names
         except InputError:
             names = []
         if (read_rows := reader_for_header(names)) is not None:
-            return read_rows(path)
+            return read_rows(path, encoding)
     return read_csv(path, wanted)
 
 
@@ -74,15 +78,19 @@ def _is_exposition(first_lines: list[str]) -> bool:
     return bool(samples) and sum(parse_sample(line) is not None for line in samples) * 2 > len(samples)
 
 
+def _read_summary(path: Path, encoding: str) -> Observation:
+    return read_summary(read_small_text(path, encoding, NAME_THE_ENCODING), str(path))
+
+
 # Each format other than a table: its name, a test of the first lines, and its reader.
-FORMATS: Final[tuple[tuple[str, Callable[[list[str]], bool], Callable[[Path], Observation]], ...]] = (
+FORMATS: Final[tuple[tuple[str, Callable[[list[str]], bool], Callable[[Path, str], Observation]], ...]] = (
     ("a CloudWatch response", is_cloudwatch, read_cloudwatch),
     ("a Datadog response", is_datadog, read_datadog),
     ("k6 output", is_k6_json, read_k6_json),
     ("JSON", is_json, read_dump),
     ("promtool output", lambda begin: any(_PROMTOOL.search(line) for line in begin), read_dump),
     ("sar output", is_sar, read_sar),
-    ("a summary of wrk or hey", is_summary, lambda path: read_summary(read_small_text(path), str(path))),
+    ("a summary of wrk or hey", is_summary, _read_summary),
     ("an access log", is_access_log, read_access_log),
     ("Prometheus text", _is_exposition, read_exposition),
 )

@@ -12,6 +12,7 @@ import msgspec
 from loggos.base.errors import InputError
 from loggos.base.limits import OBSERVE_DOCUMENT_BYTES_MAX
 from loggos.lib.tabular.text import decode_text, read_bytes
+from loggos.planner.observe.data_files import NAME_THE_ENCODING
 from loggos.planner.observe.prometheus_text import parse_sample
 
 T = TypeVar("T")
@@ -26,12 +27,12 @@ def is_json(begin: Sequence[str]) -> bool:
     return _JSON_START.match(first) is not None and parse_sample(first) is None
 
 
-def read_json_document(path: Path) -> bytes:
+def read_json_document(path: Path, encoding: str = "") -> bytes:
     """Return the JSON document in a file as UTF-8, without comments or code fences around it.
 
     Raises InputError if the file is missing or binary.
     """
-    text = decode_text(read_bytes(path, OBSERVE_DOCUMENT_BYTES_MAX), str(path))
+    text = decode_text(read_bytes(path, OBSERVE_DOCUMENT_BYTES_MAX), str(path), encoding, NAME_THE_ENCODING)
     begin = _BEGIN.search(text)
     end = max(text.rfind("}"), text.rfind("]"))
     return text[begin.start() if begin else 0 : end + 1 or None].encode()

@@ -17,10 +17,9 @@ import msgspec
 import numpy as np
 
 from loggos.base.errors import InputError
-from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
 from loggos.lib.tabular import number_formats
 from loggos.lib.tabular.sheet import Sheet
-from loggos.lib.tabular.text import TextLines
+from loggos.planner.observe.data_files import data_lines
 from loggos.planner.observe.dates import parse_timestamp
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
 from loggos.planner.observe.request_aggregation import REQUESTS, RequestAggregator
@@ -37,7 +36,7 @@ _AVERAGE: Final = re.compile(r"^\s*(?:Average:\s+([\d.]+) secs|Latency\s+([\d.]+
 _SECONDS: Final = {"us": 1e-6, "ms": 1e-3, "s": 1.0}
 
 
-def reader_for_header(names: Sequence[str]) -> Callable[[Path], Observation] | None:
+def reader_for_header(names: Sequence[str]) -> Callable[[Path, str], Observation] | None:
     """Return the function that reads k6, hey or JMeter CSV output with these column names, or None if they match none of them."""
     keys = [_column_key(name) for name in names]
     for wanted, read in ((K6, read_k6_table), (HEY, read_hey), (JMETER, read_jmeter)):
@@ -51,22 +50,22 @@ def _column_key(name: str) -> str:
     return re.sub(r"[\W_]", "", name.lower())
 
 
-def read_jmeter(path: Path) -> Observation:
+def read_jmeter(path: Path, encoding: str = "") -> Observation:
     """Read JMeter's CSV log, which has a row per request, into time series of request rate, failures and latency."""
     requests = RequestAggregator(str(path), STEP_S)
     finding_log = FindingLog()
-    for times_s, table in _read_blocks(path, JMETER, finding_log):
+    for times_s, table in _read_blocks(path, encoding, JMETER, finding_log):
         success = table.cells("success")
         failed = np.array([cell.strip().lower() == "false" for cell in success], dtype=bool) if success else None
         requests.add(times_s, failed, table.numbers("elapsed") / 1_000)
     return requests.observation(finding_log)
 
 
-def read_k6_table(path: Path) -> Observation:
+def read_k6_table(path: Path, encoding: str = "") -> Observation:
     """Read the count, duration and failures of HTTP requests from k6's CSV output."""
     requests = RequestAggregator(str(path), STEP_S)
     finding_log = FindingLog()
-    for times_s, table in _read_blocks(path, K6, finding_log):
+    for times_s, table in _read_blocks(path, encoding, K6, finding_log):
         _add_k6(requests, np.array(table.cells("metricname")), times_s, table.numbers("metricvalue"))
     return requests.observation(finding_log)
 
@@ -82,14 +81,14 @@ def _add_k6(requests: RequestAggregator, names: Any, times_s: Floats, values: Fl
     requests.add_failures(times_s[failed])
 
 
-def read_hey(path: Path) -> Observation:
+def read_hey(path: Path, encoding: str = "") -> Observation:
     """Read the CSV output of the load generator `hey` into time series of request rate, failures and latency.
 
     Their times are seconds since the start of the run.
     """
     requests = RequestAggregator(str(path), STEP_S)
     finding_log = FindingLog()
-    for times_s, table in _read_blocks(path, HEY, finding_log, unit="s"):
+    for times_s, table in _read_blocks(path, encoding, HEY, finding_log, unit="s"):
         status = table.numbers("statuscode")
         requests.add(times_s, ~((status >= 200) & (status < 500)), table.numbers("responsetime"))
     return requests.observation(finding_log)
@@ -111,14 +110,14 @@ class _Table(NamedTuple):
 
 
 def _read_blocks(
-    path: Path, needed: Sequence[str], finding_log: FindingLog, unit: str | None = None
+    path: Path, encoding: str, needed: Sequence[str], finding_log: FindingLog, unit: str | None = None
 ) -> Iterator[tuple[Floats, _Table]]:
     """Read a load generator's CSV file in batches of rows, and yield the times in seconds and the columns of each batch.
 
     `needed` names the required columns, the time column first; rows that lack one are dropped. `unit` is the unit of the times,
     if it is known.
     """
-    sheet = Sheet(iter(TextLines(path, OBSERVE_LINE_BYTES_MAX)), str(path))
+    sheet = Sheet(iter(data_lines(path, encoding)), str(path))
     keys = [_column_key(name) for name in sheet.names]
     time_index = keys.index(needed[0])
     width = len(keys)
@@ -161,11 +160,11 @@ def is_k6_json(first_lines: Sequence[str]) -> bool:
     return '"metric"' in first and ('"type":"Metric"' in first or '"type":"Point"' in first)
 
 
-def read_k6_json(path: Path) -> Observation:
+def read_k6_json(path: Path, encoding: str = "") -> Observation:
     """Read the count, duration and failures of HTTP requests from k6's JSON output."""
     requests = RequestAggregator(str(path), STEP_S)
     finding_log = FindingLog()
-    lines = TextLines(path, OBSERVE_LINE_BYTES_MAX)
+    lines = data_lines(path, encoding)
     decode = msgspec.json.Decoder(_Line, strict=False).decode
     number = 0
     while block := list(islice(lines, _BLOCK)):

@@ -18,12 +18,13 @@ from loggos.planner.observe.units import period_in_name_s
 from loggos.planner.types import Floats, Series
 
 
-def read_points(path: Path) -> Points:
+def read_points(path: Path, encoding: str = "") -> Points:
     """Read load test results from a CSV file with a load and its throughput in each row.
 
     Raises InputError for an invalid row, or if the header names another quantity, such as a latency.
     """
-    sheet = Sheet(iter(TextLines(path, OBSERVE_LINE_BYTES_MAX)), str(path))
+    advice = "save it as text in UTF-8, or name its encoding, as with --encoding cp1252"
+    sheet = Sheet(iter(TextLines(path, OBSERVE_LINE_BYTES_MAX, encoding, advice)), str(path))
     pairs: list[tuple[float, float]] = []
     for lines, rows in sheet.blocks():
         for line, row in zip(lines, rows, strict=True):

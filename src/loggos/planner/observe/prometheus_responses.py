@@ -17,9 +17,9 @@ from typing import Any, TypeVar
 import msgspec
 
 from loggos.base.errors import InputError
-from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
-from loggos.lib.tabular.text import TextLines, first_lines
+from loggos.lib.tabular.text import first_lines
 from loggos.planner.observe.column_detection import split_unit
+from loggos.planner.observe.data_files import NAME_THE_ENCODING, data_lines
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
 from loggos.planner.observe.jsonfile import decode_json, is_json, read_json_document
 from loggos.planner.observe.prometheus_text import parse_metric_value, parse_sample
@@ -65,15 +65,15 @@ class _ResultType(msgspec.Struct):
     resultType: str = ""
 
 
-def read_dump(path: Path | str) -> Observation:
+def read_dump(path: Path | str, encoding: str = "") -> Observation:
     """Read time series from a file with a saved response of the Prometheus HTTP API, or with the output of `promtool query`.
 
     Raises InputError if the file is missing or in another format.
     """
     path = Path(path)
-    if is_json(first_lines(path, _SNIFF_LINES)):
-        return parse_response(read_json_document(path), str(path))
-    return parse_promtool_text(TextLines(path, OBSERVE_LINE_BYTES_MAX), str(path))
+    if is_json(first_lines(path, _SNIFF_LINES, encoding, NAME_THE_ENCODING)):
+        return parse_response(read_json_document(path, encoding), str(path))
+    return parse_promtool_text(data_lines(path, encoding), str(path))
 
 
 def parse_response(raw: bytes, source: str = "answer", expression: str = "") -> Observation:

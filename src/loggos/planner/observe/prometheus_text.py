@@ -20,9 +20,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from loggos.base.errors import InputError
-from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
-from loggos.lib.tabular.text import TextLines
 from loggos.planner.observe.column_detection import split_unit
+from loggos.planner.observe.data_files import data_lines
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
 from loggos.planner.observe.series_builder import Labels, SeriesBuilder, SeriesKey
 from loggos.planner.observe.timestamps import EPOCH_UNITS, parse_iso8601, parse_number
@@ -42,12 +41,14 @@ _LABELS_MAX = 64  # per sample; servers allow about 30
 Sample = tuple[str, Labels, float, float | None]
 
 
-def read_exposition(path: Path | str, *, start_s: float | None = None, interval_s: float | None = None) -> Observation:
+def read_exposition(
+    path: Path | str, encoding: str = "", *, start_s: float | None = None, interval_s: float | None = None
+) -> Observation:
     """Read a file of one or more scrapes in the Prometheus text format. Without timestamps, `start_s` and `interval_s` date them.
 
     Raises InputError if the file is missing or unreadable, or the times cannot be determined.
     """
-    lines = TextLines(Path(path), OBSERVE_LINE_BYTES_MAX)
+    lines = data_lines(Path(path), encoding)
     return parse_exposition(lines, str(path), start_s=start_s, interval_s=interval_s)
 
 

@@ -17,10 +17,9 @@ from typing import Final
 import msgspec
 
 from loggos.base.errors import InputError
-from loggos.base.limits import OBSERVE_LINE_BYTES_MAX
 from loggos.lib.tabular.number_formats import PLAIN
-from loggos.lib.tabular.text import TextLines
 from loggos.planner.observe.column_detection import split_unit
+from loggos.planner.observe.data_files import data_lines
 from loggos.planner.observe.dates import detect_date_order, parse_timestamp
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
 from loggos.planner.observe.jsonfile import decode_json, read_json_document
@@ -48,7 +47,7 @@ def is_sar(first_lines: Sequence[str]) -> bool:
     return any(_HEAD.match(line) for line in first_lines[:3])
 
 
-def read_sar(path: Path) -> Observation:
+def read_sar(path: Path, encoding: str = "") -> Observation:
     """Read the output of `sar` into one time series per column, labelled by processor, disk or other device.
 
     The reports of several hosts are also labelled by host. Raises InputError if there are no rows or no date.
@@ -60,9 +59,9 @@ def read_sar(path: Path) -> Observation:
     last_s = -1.0
     label = ""
     names: list[str] = []
-    has_several_hosts = len({head[1] for head in map(_HEAD.match, TextLines(path, OBSERVE_LINE_BYTES_MAX)) if head}) > 1
+    has_several_hosts = len({head[1] for head in map(_HEAD.match, data_lines(path, encoding)) if head}) > 1
     host: tuple[tuple[str, str], ...] = ()
-    for number, line in enumerate(TextLines(path, OBSERVE_LINE_BYTES_MAX), 1):
+    for number, line in enumerate(data_lines(path, encoding), 1):
         if head := _HEAD.match(line):
             day = parse_timestamp(head[2], "month" if "/" in head[2] else detect_date_order([head[2]], source))
             if day is None:
@@ -128,7 +127,7 @@ def is_cloudwatch(first_lines: Sequence[str]) -> bool:
     return '"MetricDataResults"' in text or '"Datapoints"' in text
 
 
-def read_cloudwatch(path: Path) -> Observation:
+def read_cloudwatch(path: Path, encoding: str = "") -> Observation:
     """Read a saved CloudWatch response into one time series per metric and statistic.
 
     The Sum of a count stays a count per period, with the unit "count".
@@ -136,7 +135,7 @@ def read_cloudwatch(path: Path) -> Observation:
     finding_log = FindingLog()
     source = str(path)
     builder = SeriesBuilder(source, finding_log)
-    answer = decode_json(read_json_document(path), _CloudWatchResponse, source, "CloudWatch response")
+    answer = decode_json(read_json_document(path, encoding), _CloudWatchResponse, source, "CloudWatch response")
     results = answer.MetricDataResults or []
     for result in results:
         is_label_shared = any(other.Label == result.Label and other.Id != result.Id for other in results)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
-import re
 import zlib
 from io import StringIO
 from typing import Final
@@ -11,7 +9,7 @@ from typing import Final
 import msgspec
 
 from loggos.lib.tabular import delimited
-from loggos.lib.tabular.encoding import encoding_of
+from loggos.lib.tabular.encoding import EncodingError, decode, encoding_of
 from loggos.ui.clients import Clients
 from loggos.ui.files.parquet_preview import preview_parquet
 from loggos.ui.files.preview_content import COLUMNS_MAX, ROWS_MAX, Preview, clipped
@@ -21,7 +19,7 @@ SAMPLE_BYTES: Final = 64 << 10  # read from either end, and the most that is dec
 HEX_BYTES: Final = 2 << 10  # a few screens
 INDENTED_CHARS_MAX: Final = 8 * SAMPLE_BYTES  # indenting multiplies the size of deeply nested JSON
 _GZIP: Final = b"\x1f\x8b"
-_CONTROLS: Final = re.compile("[\x00-\x07\x0e-\x19\x1c-\x1f]")  # those that do not occur in text or in a terminal's log
+_CONTINUATION_BYTES: Final = bytes(range(0x80, 0xC0))  # in UTF-8, the rest of a character that begins earlier
 
 
 def read_preview(clients: Clients, path: str, length: int, view: str, version: object) -> Preview:
@@ -53,11 +51,11 @@ def preview_head(name: str, data: bytes, *, is_whole: bool) -> Preview:
         is_truncated = is_whole and not has_ended and len(data) < SAMPLE_BYTES
         notes.append("gzip that ends too early" if is_truncated else "gzip")
         is_whole = is_whole and has_ended
-    encoding, mark = encoding_of(data)
-    text, encoding = _decode(data[mark:], encoding, is_whole=is_whole)
-    if not encoding:
-        return preview_hex(data, *notes, "binary")
-    notes.append(encoding.upper())
+    try:
+        text = _decode(data, is_whole=is_whole)
+    except EncodingError as error:
+        return preview_hex(data, *notes, error.cause)
+    notes.append(encoding_of(data)[0].upper())
     name = name.lower().removesuffix(".gz")
     if name.endswith((".csv", ".tsv", ".psv", ".tab")):
         table = _preview_csv(text, notes, is_whole=is_whole)
@@ -77,15 +75,18 @@ def preview_tail(head: bytes, tail: bytes, start: int) -> Preview:
     if head.startswith(_GZIP):
         return Preview(["gzip can only be read from its beginning: download the file to see its end"])
     encoding, mark = encoding_of(head)
-    data = tail if start else tail[mark:]
-    if start and encoding == "utf-8":
-        data = data.lstrip(bytes(range(0x80, 0xC0)))  # the rest of a character that begins earlier
-    text, encoding = _decode(data, encoding, is_whole=True)
-    if not encoding:
-        return preview_hex(tail[-HEX_BYTES:], "binary", start=start + max(len(tail) - HEX_BYTES, 0))
+    # The first line of a tail may begin inside a character, and is not shown anyway.
+    line_feed = "\n".encode(encoding)
+    ends = (at + len(line_feed) for at in range(0, len(tail), len(line_feed)) if tail.startswith(line_feed, at))
+    data = head[:mark] + tail[next(ends, 0) :] if start else tail
+    try:
+        text = _decode(data.lstrip(_CONTINUATION_BYTES) if start else data, is_whole=True)
+    except EncodingError:
+        note = f"not text in {encoding.upper()}"
+        return preview_hex(tail[-HEX_BYTES:], note, start=start + max(len(tail) - HEX_BYTES, 0))
     if not start:
         return Preview([encoding.upper(), "the whole file"], text)
-    return Preview([encoding.upper(), f"the last {size(len(tail))}"], text.partition("\n")[2] or text)
+    return Preview([encoding.upper(), f"the last {size(len(tail))}"], text)
 
 
 def preview_hex(data: bytes, *notes: str, start: int = 0) -> Preview:
@@ -106,17 +107,11 @@ def _decompress(data: bytes) -> tuple[bytes, bool]:
     return content, not data.startswith(_GZIP)
 
 
-def _decode(data: bytes, encoding: str, *, is_whole: bool) -> tuple[str, str]:
-    """Return the text with line feeds, and the encoding that was used, which is "" for binary data."""
-    if not encoding:
-        return "", ""
-    text = codecs.getincrementaldecoder(encoding)("replace").decode(data, is_whole)
-    if encoding == "utf-8" and "\ufffd" in text and data.decode(errors="ignore").isascii():  # no valid sequence suggests UTF-8
-        encoding = "windows-1252"
-        text = data.decode(encoding, "replace")
-    if len(_CONTROLS.findall(text)) > len(text) // 20 + 1:  # a tenth of random bytes are such characters
-        return "", ""
-    return text.replace("\r\n", "\n").replace("\r", "\n"), encoding
+def _decode(data: bytes, *, is_whole: bool) -> str:
+    """Return the text with line feeds. Unless `is_whole`, its last character may be cut off. Raises EncodingError."""
+    pieces = decode([data], "the file")
+    text = "".join(pieces) if is_whole else next(pieces)
+    return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def _preview_csv(text: str, notes: list[str], *, is_whole: bool) -> Preview | None:

@@ -95,11 +95,18 @@ def test_one_file_reads_two_schema_ids_only_on_request():
     assert [each.json for each in map(reading("int", framed=True), records)] == ["1", "2"]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_a_file_as_windows_saves_it(tmp_path, encoding):
     path = tmp_path / "ORDER.AVSC"
     path.write_text(json.dumps(record(id="int") | {"doc": "café"}, indent=1, ensure_ascii=False), encoding, newline="\r\n")
     assert decoder(value=read_schema_file(path)).value(b"\2").json == '{"id":1}'
+
+
+def test_the_encoding_of_a_file_is_not_guessed(tmp_path):
+    path = tmp_path / "order.avsc"
+    path.write_text('{"type": "enum",\n"name": "a", "symbols": ["b"], "doc": "Łódź"}', "cp1250")
+    with pytest.raises(FormatError, match=r"order.avsc is not text in UTF-8 \(line 2 has the byte 0xA3\)"):
+        read_schema_file(path)
 
 
 @pytest.mark.parametrize(

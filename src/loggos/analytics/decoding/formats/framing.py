@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import codecs
 from typing import Final, NamedTuple
 from uuid import UUID
 
 from loggos.analytics.decoding.formats.errors import UnreadableError
+from loggos.lib.tabular.encoding import encoding_of
 
 _ID_END: Final = 5  # after the magic byte 0
 _GUID_END: Final = 17  # after the magic byte 1
 _VARINT_BYTES_MAX: Final = 5  # for 32 bits
 _NESTING_MAX: Final = 100  # of the definitions of messages; protoc allows fewer
-_BYTE_ORDER_MARKS: Final = (  # That of UTF-32 begins with that of UTF-16.
-    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
-    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
-)
 
 
 class Frame(NamedTuple):
@@ -27,10 +23,8 @@ class Frame(NamedTuple):
 
 def decode_text(data: bytes) -> str:
     """Return text in the encoding that its byte order mark names, or else in UTF-8. Raises `UnicodeDecodeError`."""
-    for marks, encoding in _BYTE_ORDER_MARKS:
-        if data.startswith(marks):
-            return data.decode(encoding)
-    return data.removeprefix(codecs.BOM_UTF8).decode()
+    encoding, mark_bytes = encoding_of(data)
+    return data[mark_bytes:].decode(encoding)
 
 
 def find_frame(data: bytes, header: bytes | None) -> Frame | None:

@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Protocol
 
 from loggos.analytics.decoding.formats.errors import FormatError, needing_extra
-from loggos.analytics.decoding.formats.framing import decode_text
 from loggos.analytics.decoding.formats.hints import Hints
 from loggos.analytics.decoding.schema import Encoding
+from loggos.lib.tabular.encoding import EncodingError
+from loggos.lib.tabular.text import decode_text
 
 
 class SchemaReader(Protocol):
@@ -38,11 +39,14 @@ def read_schema_file(path: str | Path, message: str | None = None, include: Sequ
                 return _protobuf(path, data, message, [*map(Path, include), *path.resolve().parents])
             if message:
                 raise FormatError("a message can be chosen only in a Protobuf schema")
-            encoding = Encoding(format="avro", definition=json.dumps(json.loads(_source_text(data)), separators=(",", ":")))
+            schema = json.loads(decode_text(data, str(path)))
+            encoding = Encoding(format="avro", definition=json.dumps(schema, separators=(",", ":")))
             reader_of(encoding)
             return encoding
     except OSError as error:
         raise FormatError(f"cannot read the schema {path}: {error.strerror}") from None
+    except EncodingError as error:
+        raise FormatError(f"the schema {error}") from None
     except json.JSONDecodeError as error:
         raise FormatError(f"cannot use the schema {path}: an Avro schema must be JSON: {error}") from None
     except (FormatError, ValueError) as error:
@@ -72,17 +76,9 @@ def _protobuf(path: Path, data: bytes, message: str | None, folders: list[Path])
     from loggos.analytics.decoding.formats import descriptors, protobuf
 
     if path.suffix.lower() == ".proto":
-        files = descriptors.compile_source(path.name, _source_text(data), folders)
+        files = descriptors.compile_source(path.name, decode_text(data, str(path)), folders)
     else:
         files = descriptors.from_descriptor_set(data)
     definition = descriptors.to_definition(files)
     reader = protobuf.ProtobufReader(descriptors.from_definition(definition), message)
     return Encoding(format="protobuf", definition=definition, message=reader.message)
-
-
-def _source_text(data: bytes) -> str:
-    try:
-        text = decode_text(data)
-    except UnicodeDecodeError:  # Names are ASCII in both languages, so this concerns comments.
-        text = data.decode("cp1252")
-    return text.replace("\r\n", "\n").replace("\r", "\n")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -22,10 +21,9 @@ from loggos.base.errors import InputError
 from loggos.client.errors import SqlError
 from loggos.lib.tabular import delimited
 from loggos.lib.tabular.delimited import SAMPLE_ROWS, CsvReader, Dialect, Row
-from loggos.lib.tabular.encoding import encoding_of
 from loggos.lib.tabular.headers import begins_with_data, header_warning, part_layouts
 from loggos.lib.tabular.row_dicts import BadRecord, CsvOptions, RecordReader
-from loggos.lib.tabular.streams import decompressed, recoded, split_lines
+from loggos.lib.tabular.streams import decoded, decompressed, split_lines
 
 BLOCK_BYTES: Final = 256 << 10
 _LINE_CHARS_MAX: Final = 64 << 20  # as in a job
@@ -56,18 +54,10 @@ def for_sql(message: str) -> str:
     return message
 
 
-def utf8_blocks(file: IO[bytes], path: str, encoding: str = "") -> Iterator[bytes]:
-    """Yield a text file's content, decompressed, in UTF-8 and without a byte order mark. Raises InputError."""
-    try:
-        codecs.lookup(encoding or "utf-8")
-    except LookupError:
-        raise InputError(f"there is no encoding {encoding!r}: give one that Python knows, such as cp1252") from None
+def read_text(file: IO[bytes], path: str, encoding: str = "") -> Iterator[str]:
+    """Yield a text file's content in pieces, decompressed and without a byte order mark. Raises InputError."""
     with decompressed(file, path, BLOCK_BYTES) as (content, head):
-        encoding, mark_bytes = encoding_of(head, encoding)
-        if not encoding:
-            raise InputError(f"{path} is not text: check its format")
-        blocks = chain([head[mark_bytes:]], iter(partial(content.read, BLOCK_BYTES), b""))
-        yield from blocks if encoding == "utf-8" else recoded(blocks, encoding, path)
+        yield from decoded(chain([head], iter(partial(content.read, BLOCK_BYTES), b"")), path, encoding)
 
 
 class _TableReader(RecordReader):
@@ -168,7 +158,7 @@ class CsvRows:
     def __init__(
         self,
         paths: Sequence[str],
-        read: Callable[[str], Iterator[bytes]],
+        read: Callable[[str], Iterator[str]],
         delimiter: str,
         header: bool | None,
         partitions: Sequence[Partition],

@@ -26,14 +26,14 @@ from loggos.analytics.sql.references import Call
 from loggos.analytics.sql.scans import Scans
 from loggos.analytics.sql.statements import TableName, call_sql, literal, quote_name, quote_text, select_sql
 from loggos.analytics.sql.text_files.cell_types import CellTypes, Spelling
-from loggos.analytics.sql.text_files.csv_rows import BLOCK_BYTES, CsvRows, for_sql, utf8_blocks
+from loggos.analytics.sql.text_files.csv_rows import BLOCK_BYTES, CsvRows, for_sql, read_text
 from loggos.analytics.sql.text_files.json_records import JsonOrigin
 from loggos.analytics.sql.text_files.regular_csv import regular_types
 from loggos.analytics.sql.text_files.usage import Usage
 from loggos.base.errors import InputError
 from loggos.client.errors import SqlError
-from loggos.lib.tabular.encoding import encoding_of, has_cr_line_ends
-from loggos.lib.tabular.streams import compression_of, decompressed
+from loggos.lib.tabular.encoding import encoding_of
+from loggos.lib.tabular.streams import compression_of, decompressed, has_cr_line_ends
 
 Warn = Callable[[str], None]
 
@@ -192,7 +192,7 @@ class TextFiles:
         by_file = []
         for path in paths:
             is_readable = not re.search(r"[*?\[]|\.zst$", path) and self._duckdb_decodes(path)
-            types = regular_types(self._read(path), layout, unused) if is_readable else None
+            types = regular_types(map(str.encode, self._read(path)), layout, unused) if is_readable else None
             if not types:
                 return None
             by_file.append(types)
@@ -274,10 +274,10 @@ class TextFiles:
     def _types(self, rows: str) -> dict[str, str]:
         return {name: kind for name, kind, *_ in self._database.execute(f"DESCRIBE FROM {rows}").fetchall() if name != FILE}
 
-    def _read(self, path: str, encoding: str = "") -> Iterator[bytes]:
+    def _read(self, path: str, encoding: str = "") -> Iterator[str]:
         cancelled = self._cancelled
         with self._listing.open(path) as file:
-            for block in utf8_blocks(file, path, encoding):
+            for block in read_text(file, path, encoding):
                 if cancelled.is_set():
                     raise InterruptedError
                 yield block
@@ -306,13 +306,13 @@ class TextFiles:
         with self._listing.open(path) as file:
             is_known = compression_of(file.read(16)) == ("gzip" if path.endswith(".gz") else "")
         head = self._head(path)
-        return is_known and not has_cr_line_ends(head, "") and encoding_of(head) == ("utf-8", 0)
+        return is_known and not has_cr_line_ends(head) and encoding_of(head) == ("utf-8", 0) and b"\0" not in head
 
     def _decodable(self, path: str, encoding: str) -> str:
         if not encoding and self._duckdb_decodes(path):
             return path
-        has_cr = has_cr_line_ends(self._head(path), "")
-        blocks = (block.replace(b"\r", b"\n") if has_cr else block for block in self._read(path, encoding))
+        has_cr = has_cr_line_ends(self._head(path))
+        blocks = ((text.replace("\r", "\n") if has_cr else text).encode() for text in self._read(path, encoding))
         return self._copy(path.removesuffix(".gz").removesuffix(".zst"), blocks)
 
     def _copy(self, path: str, blocks: Iterator[bytes]) -> str:
