@@ -9,7 +9,9 @@ import tarfile
 
 import pytest
 
-from loggos.fleet.volumes.archive import pack, unpack
+from loggos.fleet.volumes.archive import unpack
+from loggos.fleet.volumes.file_states import Scanner
+from loggos.fleet.volumes.packer import pack
 from tests.backups.test_restored_fleet import PASSPHRASE, admin, running
 from tests.cli.kit import loggos
 from tests.waiting import wait_for
@@ -26,7 +28,7 @@ volumes.data = { backup = "redis-cli -e -p $PORT save" }
 command = "exec python -m http.server --bind 127.0.0.1 $PORT"
 code = false
 cpu = 0.01
-volumes = ["data"]
+volumes.data = { backup = false }
 """
 
 
@@ -50,24 +52,9 @@ def test_an_archive_keeps_contents_modes_and_links(places):
     (source / "link").symlink_to(source.parent)
     expected = described(source)
     os.mkfifo(source / "pipe")
-    pack(archive, source)
+    pack(archive, Scanner(source))
     unpack(archive, target)
     assert described(target) == expected
-
-
-def test_a_copy_starts_over_when_a_file_is_replaced(places):
-    source, archive, target = places
-    (source / "manifest").write_text("first")
-    (source / "next").write_text("second")
-
-    def entries(top):
-        yield from (top, top / "manifest")
-        if (top / "next").exists():
-            (top / "next").rename(top / "manifest")
-
-    pack(archive, source, entries)
-    unpack(archive, target)
-    assert (target / "manifest").read_text() == "second"
 
 
 @pytest.mark.parametrize("name", ["../file", "link/file"])

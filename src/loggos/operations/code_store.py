@@ -26,8 +26,10 @@ from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final, TypeVar
 
+from loggos.base.disk_ladder import DiskLadder
 from loggos.base.errors import InputError, LoggosError
 from loggos.base.polling import seconds_until_multiple
+from loggos.base.sizes import format_size
 from loggos.base.users import process_user
 from loggos.files.context import WEBHDFS
 from loggos.fleet.agent.launch import LaunchError
@@ -126,13 +128,13 @@ class StoredArchives:
                 os.link(file.name, downloads / f"{sha256}.tar")
         return sha256
 
-    def _write(self, path: str, file: IO[bytes], size_bytes: int) -> None:
+    def _write(self, path: str, file: IO[bytes], size_bytes: int, modified_ms: int | None = None) -> None:
         from loggos.client.files.atomic_write import AtomicUpload, body_of
 
         self._writer.set("MKDIRS", path.rpartition("/")[0], permission="755")
         upload = AtomicUpload(self._writer, path, True, {"permission": "600" if self._is_private else "644"})
         upload.add(body_of(file, size_bytes))
-        upload.publish()
+        upload.publish(modified_ms)
 
     def has_receipt(self, sha256: str, user: str) -> bool:
         """Return whether a user has recently uploaded an archive."""
@@ -150,10 +152,39 @@ class StoredArchives:
         for old in sorted(other for other, _ in self._reader.listing(folder))[:-kept]:
             self._writer.delete(old)
 
-    def put_file(self, path: str, source: Path) -> None:
-        """Store a local file that is no archive."""
+    def put_copy(self, path: str, source: Path, moment_ms: int) -> None:
+        """Store the copy of a volume with the time that it shows. A stored one with the same contents only gets that time.
+
+        Raises LoggosError if the copy would take more than half of the free space of Loggos files.
+        """
+        from loggos.fleet.volumes.spool import FINGERPRINT_BYTES
+
+        size_bytes = source.stat().st_size
         with source.open("rb") as file:
-            self._write(path, file, source.stat().st_size)
+            file.seek(-FINGERPRINT_BYTES, os.SEEK_END)
+            if file.read() == self._ending(path, FINGERPRINT_BYTES):
+                self._writer.set("SETTIMES", path, modificationtime=moment_ms)
+                return
+            self._require_space(size_bytes)
+            self._write(path, file, size_bytes, moment_ms)
+
+    def _ending(self, path: str, size_bytes: int) -> bytes:
+        """Return a file's last bytes, or none if the file is missing or damaged."""
+        with suppress(OSError):
+            status = self._reader.versioned_status(path)
+            if not self._writer.get("FSCK", path)["missing"]:
+                return b"".join(self._reader.read(path, status, max(status["length"] - size_bytes, 0), status["length"]))
+        return b""
+
+    def _require_space(self, size_bytes: int) -> None:
+        nodes = [node for node in self._reader.get("GETNODES") if node["live"] and node["capacity"]]
+        spare_bytes = sum(max(node["free"] - DiskLadder.of(node["capacity"]).reserve, 0) for node in nodes)
+        needed_bytes = size_bytes * min(self._reader.get("GETSERVERDEFAULTS")["replication"], len(nodes))
+        if needed_bytes > spare_bytes // 2:
+            raise LoggosError(
+                f"its copy needs {format_size(needed_bytes)} in Loggos files, which is more than half of their free space: "
+                "free some space, or narrow the copy with `backup_paths`, or set `backup = false`"
+            )
 
     def written_ms(self, path: str) -> int | None:
         """Return when a file was stored, or None if it does not exist."""
@@ -161,7 +192,7 @@ class StoredArchives:
         return None if status is None else int(status["modificationTime"])
 
     def get_file(self, path: str, target: Path) -> None:
-        """Copy what `put_file` has stored into a local file."""
+        """Copy what `put_copy` has stored into a local file."""
         from loggos.fleet.code.archive import require_free_space
 
         status = self._reader.versioned_status(path)

@@ -24,6 +24,7 @@ from loggos.backups.offsite.drill_health import Protection, drill_problems, prot
 from loggos.backups.offsite.survey import all_losses, offsite_problems
 from loggos.backups.records.records import read_destinations
 from loggos.backups.records.schedule_health import BACKUP_METRICS, Destination, backup_problems
+from loggos.backups.records.volumes import volume_problems
 from loggos.backups.repository.tail import INTERIM_TOKEN
 from loggos.base.errors import NotReadyError, OutOfSpaceError, PeerError
 from loggos.base.ids import Index
@@ -110,7 +111,8 @@ class BackupsNodeService(NodeService, BaseLogListener):
         now_ms = self._context.env.clock.wall_ms()
         found = self.destinations()
         offsite = offsite_problems(self._replica.registry, now_ms)
-        return [*backup_problems(found, now_ms), *drill_problems(found, now_ms), *offsite]
+        volumes = volume_problems(self._replica.registry) if found else ()
+        return [*backup_problems(found, now_ms), *drill_problems(found, now_ms), *offsite, *volumes]
 
     async def stop(self) -> None:
         """Stop the background task that ends the backups whose clients have stopped renewing them."""

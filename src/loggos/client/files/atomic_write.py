@@ -116,10 +116,12 @@ class AtomicUpload:
             self._creation = {**self._creation, "permission": f"{mode | 0o600:o}"}
             self._api.set("SETPERMISSION", self._first, permission=self._creation["permission"])
 
-    def publish(self) -> None:
-        """Rename the uploaded file to its final path."""
+    def publish(self, modified_ms: int | None = None) -> None:
+        """Rename the uploaded file to its final path. It appears with the modification time `modified_ms`, if that is given."""
         assert self._first, self._path
         with self._discard_on_error():
+            if modified_ms is not None:
+                self._api.set("SETTIMES", self._first, modificationtime=modified_ms)
             if self._final_permission is not None:
                 self._api.set("SETPERMISSION", self._first, permission=self._final_permission)
             if self._overwrite:

@@ -1,7 +1,7 @@
 """Copies a node's volumes into Loggos files before a backup, which then carries them, and fills restored volumes from there.
 
 The agent may be unable to read a volume, so helpers of the runner pack and unpack it. Their archive passes through the runner's
-downloads. Each volume has one copy, which the next replaces atomically.
+downloads. Each volume has one copy, which the next replaces atomically. A copy that fails leaves the earlier one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from loggos.base.errors import LoggosError
 from loggos.fleet.agent.calls import Routes, commit, require
 from loggos.fleet.agent.launch import LaunchError, account_of
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.machine.volume_copies import COPY_S, backup_settings, copy_path, spec_of_volume
+from loggos.fleet.machine.volume_copies import COPY_S, backup_settings, copy_path, declaration_of
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.helpers import FIRST_HELPER
 from loggos.fleet.runner.interface import Launch, VolumeMount
@@ -29,7 +29,6 @@ from loggos.fleet.state.commands import DeleteVolumes
 from loggos.fleet.state.table_rows import Task, Volume, VolumeState
 from loggos.fleet.volumes.endpoints import VOLUME_COPY, VOLUME_RESTORE, OfService, RestoreVolumes
 from loggos.node.api import ApiError, Call, route_table, serve
-from loggos.protocols.api.released_errors import have_files_changed
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
@@ -114,18 +113,16 @@ class VolumeCopies:
         await self._agent.catch_up()
         machine = self._agent.machine
         volume = machine.volumes.get(volume_id)
-        settings = backup_settings(machine, volume) if volume else None
-        spec = spec_of_volume(machine, volume) if volume and settings else None
-        if volume is None or settings is None or spec is None:
+        declaration = declaration_of(machine, volume) if volume and backup_settings(machine, volume) else None
+        if volume is None or declaration is None:
             raise LoggosError("its service has changed meanwhile")
+        spec, settings = declaration
+        began_ms = self._agent.env.clock.wall_ms()  # The copy's moment is later, so it has all that was written until now.
         paths = await self._make_consistent(volume, spec, settings)
         with self._archive(volume) as archive:
-            failure = await self._run_archiver("pack", archive, volume.directory, volume, spec, *paths)
-            # A copy of files that kept changing is stored too, or a busy volume would have none.
-            if not failure or (have_files_changed(failure) and archive.stat().st_size):
-                await self._store.in_thread(lambda files: files.put_file(copy_path(volume), archive))
-        if failure:
-            raise LoggosError(failure)
+            if failure := await self._run_archiver("pack", archive, volume.directory, volume, spec, *paths):
+                raise LoggosError(failure)
+            await self._store.in_thread(lambda archives: archives.put_copy(copy_path(volume), archive, began_ms))
 
     async def _restore(self, call: Call, arguments: RestoreVolumes) -> dict[str, int]:
         """Replace volumes by their copies, and return when each copy was made, by label."""
@@ -203,6 +200,7 @@ class VolumeCopies:
             prepare=(sys.executable, "-P", "-m", "loggos.fleet.volumes.archive", action, str(archive), directory, *paths),
             prepare_environment={"PYTHONPATH": os.environ.get("PYTHONPATH", "")},
             only_prepares=True,
+            may_pause=action == "pack",
             archive=str(archive),
             bundle=spec.image.sha256 if spec.image else "",
             volumes=(VolumeMount(key, volume.name, is_shared=True),),

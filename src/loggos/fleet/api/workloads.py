@@ -64,8 +64,9 @@ from loggos.fleet.rules.buckets import public_changes
 from loggos.fleet.rules.projects import is_same_project, merged
 from loggos.fleet.rules.releases import declared_replicas, left_out, needs_command, owned_names, owners_term
 from loggos.fleet.rules.route_owners import site_owners
+from loggos.fleet.rules.volume_backups import differs_only_in_backups, with_default_backups
 from loggos.fleet.specs.bounds import APPLY_SPECS_MAX
-from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.specs.levels import RELEASES_LEVEL, VOLUME_BACKUP_LEVEL
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.applications import (
     APPLICATIONS_LEVEL,
@@ -173,6 +174,7 @@ class WorkloadApi:
     # --- submitting ----------------------------------------------------------------------------------------------------------
 
     async def _check_and_apply(self, call: Call, arguments: Submit) -> Submission:
+        arguments = msgspec.structs.replace(arguments, specs=tuple(map(with_default_backups, arguments.specs)))
         return await apply_after_checks(self.apply_checks, self._apply, call, arguments)
 
     async def _apply(self, call: Call, arguments: Submit) -> Submission:
@@ -293,6 +295,9 @@ class WorkloadApi:
             return Applied(spec.name, "created", 1)
         before = machine.spec_of(old)
         changed = tuple(field for field in spec.__struct_fields__ if getattr(spec, field) != getattr(before, field))
+        is_amended = self._context.log.level >= VOLUME_BACKUP_LEVEL and differs_only_in_backups(before, spec)
+        if is_amended and not machine.needs_revision(old, before, user):
+            return Applied(spec.name, "updated", old.revision, changed)
         if machine.needs_revision(old, spec, user):
             revision = machine.revisions_of(spec.name)[-1].number + 1
             return Applied(spec.name, "updated", revision, changed, options=changed_options(before, spec))

@@ -59,6 +59,7 @@ from loggos.fleet.specs.levels import (
     PUBLIC_BUCKETS_LEVEL,
     RELEASES_LEVEL,
     SPEC_LEVEL,
+    VOLUME_BACKUP_LEVEL,
 )
 from loggos.fleet.specs.route_options import redirect_target
 from loggos.fleet.specs.uses import own_variables
@@ -321,7 +322,7 @@ SERVICE_KEYS: Final = key_table(
         shown={"earlier assets": assets_words}, export="keep the assets of earlier releases in a bucket or on a CDN"),
     Key("image_port", "image_port", read=_read_image_port, shown="image port", heir=Heir.SPARE),
     Key("volumes", "volumes", read=lambda section, _: read_volumes(section),
-        further_fields={"volumes.backup_paths": CAPACITY_LEVEL},
+        further_fields={"volumes.backup_paths": CAPACITY_LEVEL, "volumes.is_opted_out": VOLUME_BACKUP_LEVEL},
         shown={"volumes": lambda spec: ", ".join(map(volume_words, spec.volumes))}),
     Key("objective", "objective", read=lambda section, _: read_objective(section), level=CAPACITY_LEVEL,
         shown={"objective": _objective_words},

@@ -20,7 +20,7 @@ def read_volumes(section: Section) -> tuple[VolumeSpec, ...]:
         table = section.table("volumes")
         volumes = tuple(_read_volume(name, table.table(name)) for name in sorted(table.values))
     else:
-        volumes = tuple(map(VolumeSpec, sorted(section.each("volumes", values.parse_text))))
+        volumes = tuple(VolumeSpec(name, is_backed_up=True) for name in sorted(section.each("volumes", values.parse_text)))
     for problem in volume_problems(volumes):
         raise section.error("volumes", problem)
     for key in "singleton", "every_node", "autoscale":
@@ -34,9 +34,9 @@ def read_volumes(section: Section) -> tuple[VolumeSpec, ...]:
 
 def _read_volume(name: str, section: Section) -> VolumeSpec:
     section.check_keys(VOLUME_KEYS)
-    backup = section.values.get("backup", False)
+    backup = section.values.get("backup", True)
     if backup is False and "backup_paths" in section:
-        raise section.error("backup_paths", "the volume is not backed up: set backup to the command that writes these paths")
+        raise section.error("backup_paths", "the volume is not backed up: remove backup = false, or these paths")
     return VolumeSpec(
         name,
         size_mib=section.get("size", values.parse_disk, 0),
@@ -44,6 +44,7 @@ def _read_volume(name: str, section: Section) -> VolumeSpec:
         is_backed_up=backup is not False,
         backup_command=() if isinstance(backup, bool) else section.get("backup", values.parse_command, ()),
         backup_paths=section.each("backup_paths", _parse_path),
+        is_opted_out=backup is False,
     )
 
 
@@ -63,4 +64,6 @@ def volume_words(volume: VolumeSpec) -> str:
         details.append(f"at {volume.path}")
     if volume.is_backed_up:
         details.append("backed up")
+    elif volume.is_opted_out:
+        details.append("not backed up")
     return f"{volume.name} ({', '.join(details)})" if details else volume.name

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.state.table_rows import Volume, VolumeState
 
@@ -27,18 +28,33 @@ def copy_path(volume: Volume) -> str:
     return volume.source or f"{COPIES_FOLDER}/{volume.directory}.tar.gz"
 
 
-def spec_of_volume(tables: FleetTables, volume: Volume) -> WorkloadSpec | None:
-    """Return the specification of the task that has a volume, or else that of its service, or None if the service was removed."""
-    row = tables.holder_of(volume) or tables.workloads.get(volume.workload)
-    return None if row is None else tables.spec_of(row)
+def declaration_of(tables: FleetTables, volume: Volume) -> tuple[WorkloadSpec, VolumeSpec] | None:
+    """Return a specification that declares a volume, with the volume's settings, or None if no revision does.
+
+    That of the volume's task comes first, and then that of its service. A volume that the service has dropped keeps its data for
+    a revert, so it has the settings of the latest revision that had it.
+    """
+    rows = filter(None, (tables.holder_of(volume), tables.workloads.get(volume.workload)))
+    earlier = (revision.spec for revision in reversed(tables.revisions_of(volume.workload)))
+    specs = (*map(tables.spec_of, rows), *earlier)
+    return next(((spec, settings) for spec in specs for settings in spec.volumes if settings.name == volume.name), None)
+
+
+def is_of_database(tables: FleetTables, volume: Volume) -> bool:
+    """Return whether a volume belongs to a managed database. The seed of a database's passwords outlives the database."""
+    workload = tables.workloads.get(volume.workload)
+    if workload is None:
+        return bool(tables.secret_version(SEED_PREFIX + volume.workload))
+    return managed_of(tables.spec_of(workload)).is_database
 
 
 def backup_settings(tables: FleetTables, volume: Volume) -> VolumeSpec | None:
     """Return a volume's settings if backups copy it, and otherwise None. A service with an archive has no volume copied."""
-    spec = spec_of_volume(tables, volume)
-    if spec is None or managed_of(spec).archive(spec.name) or not volume.has_data:
+    declaration = declaration_of(tables, volume)
+    if declaration is None or not volume.has_data:
         return None
-    return next((settings for settings in spec.volumes if settings.name == volume.name and settings.is_backed_up), None)
+    spec, settings = declaration
+    return settings if settings.is_backed_up and not managed_of(spec).archive(spec.name) else None
 
 
 def needed_copies(tables: FleetTables) -> set[str]:
@@ -49,8 +65,7 @@ def needed_copies(tables: FleetTables) -> set[str]:
     """
     needed = set()
     for volume in tables.volumes:
-        spec = spec_of_volume(tables, volume)
-        is_turned_off = spec is not None and spec.has_volume(volume.name) and backup_settings(tables, volume) is None
+        is_turned_off = declaration_of(tables, volume) is not None and backup_settings(tables, volume) is None
         if volume.state is not VolumeState.DELETING and not (is_turned_off and volume.state is VolumeState.CREATED):
             needed.add(copy_path(volume))
     return needed

@@ -109,6 +109,7 @@ class Launch:
     volumes: tuple[VolumeMount, ...] = ()  # which must exist
     beside: int = 0  # of a helper (helpers.py): the task whose surroundings its command gets
     only_prepares: bool = False  # it ends after `prepare`, to which `run_ms` applies
+    may_pause: bool = False  # its `prepare` may briefly pause the other tasks that have its volumes (pausing.py)
     is_unprivileged: bool = False  # the command does not run as root, even if the runner's other tasks do
     uses: tuple[str, ...] = ()  # the names of the tasks that a runner which shuts down stops only after this one
     logs: LogSource | None = None

@@ -24,7 +24,7 @@ MESSAGE_BYTES_MAX: Final = 16 << 20  # a launch with its secrets, or the status 
 SOCKET_PATH_BYTES_MAX: Final = 103  # sun_path has 108 bytes on Linux and 104 on macOS, including a NUL
 
 # An older runner can do without these fields of a launch. They are sent beside the launch, where it ignores them.
-OPTIONAL_FIELDS: Final = ("account", "archive", "watchdog_ms", "hidden", "stop_signal", "uses", "logs", "priority")
+OPTIONAL_FIELDS: Final = ("account", "archive", "watchdog_ms", "hidden", "stop_signal", "uses", "logs", "priority", "may_pause")
 UNKNOWN_CALL: Final = "it does not know the call"  # begins that error in every release, since agents recognise it by that
 
 # What the call "features" returns: behaviour that an agent relies on, and that an older runner would lack without an error.

@@ -20,7 +20,9 @@ from loggos.fleet.runner.containers import SYSTEM_PATH, Container, mount_point
 from loggos.fleet.runner.interface import VOLUME_MISSING, Launch
 from loggos.fleet.runner.kernel import DeadMansSwitch, fork_with_signals_blocked
 from loggos.fleet.runner.layout import Layout
+from loggos.fleet.runner.pausing import start_pauser
 from loggos.fleet.runner.priorities import build_priority, yield_to_node
+from loggos.fleet.runner.processes import Process
 from loggos.fleet.runner.session import SessionStreams
 from loggos.fleet.runner.settings import IDS
 from loggos.fleet.runner.trees import removal_steps
@@ -68,8 +70,16 @@ class Sandbox:
     """
 
     def __init__(
-        self, launch: Launch, port: int, layout: Layout, hidden: Sequence[Path], outputs: Sequence[int], account: Account | None
+        self,
+        launch: Launch,
+        port: int,
+        layout: Layout,
+        hidden: Sequence[Path],
+        outputs: Sequence[int],
+        account: Account | None,
+        pausable: Sequence[Process] = (),
     ) -> None:
+        self._pausable = pausable
         self._account = account
         must_leave_root = launch.is_unprivileged and os.geteuid() == 0 and not launch.bundle
         self._user = account or (unprivileged_account(layout) if must_leave_root else None)  # of the command
@@ -143,6 +153,8 @@ class Sandbox:
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         self._connect_streams(is_preparing)
+        if is_preparing and self._pausable:  # before this process loses its priority and its privileges
+            self._variables |= start_pauser(self._pausable)
         yield_to_node(build_priority(self._launch.priority) if is_preparing else self._launch.priority)
         if cgroup is not None:
             cgroup.enter()

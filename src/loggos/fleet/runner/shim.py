@@ -44,7 +44,7 @@ from loggos.fleet.runner.log_capture import Capture
 from loggos.fleet.runner.logs import PIECE_BYTES, STREAMS, read_log
 from loggos.fleet.runner.missing_programs import OUTPUT_BYTES, missing_program
 from loggos.fleet.runner.peaks import INTERVAL_MS, PeakMeter
-from loggos.fleet.runner.processes import descendants, reap, send_signal
+from loggos.fleet.runner.processes import Process, descendants, reap, send_signal
 from loggos.fleet.runner.protocol import Message, encode, status_to_json, take_messages
 from loggos.fleet.runner.sandbox import DETAIL_BYTES_MAX, Sandbox, explain, scratch_removal_steps
 from loggos.fleet.runner.stopping import ROUND_CHECK_MS, GracefulStop
@@ -102,6 +102,7 @@ class Shim:
         cgroup: Cgroup | None,
         hidden: Sequence[Path],
         account: Account | None,
+        pausable: Sequence[Process] = (),
     ) -> None:
         self._launch = launch
         self._control = control
@@ -128,7 +129,7 @@ class Shim:
         self._logs = {reader: stream for (reader, _), stream in zip(pipes, STREAMS, strict=True)}
         self._source = launch.logs or LogSource()
         self._capture = Capture(layout.output(launch.task), self._source, now_ms())
-        self._sandbox = Sandbox(launch, port, layout, hidden, [writer for _, writer in pipes], account)
+        self._sandbox = Sandbox(launch, port, layout, hidden, [writer for _, writer in pipes], account, pausable)
 
     def run(self) -> None:
         """Return once the task has ended and that has been reported."""

@@ -34,8 +34,9 @@ from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.limits import measure, measure_pressure
 from loggos.fleet.runner.log_calls import LogCalls
 from loggos.fleet.runner.log_store import LogStore
+from loggos.fleet.runner.pausing import resume_tasks
 from loggos.fleet.runner.ports import PortPool
-from loggos.fleet.runner.processes import descendants, reap, send_signal
+from loggos.fleet.runner.processes import Process, descendants, read_process, reap, send_signal
 from loggos.fleet.runner.protocol import (
     Message,
     encode,
@@ -72,6 +73,7 @@ class _Task:
     uses: tuple[str, ...] = ()
     volumes: tuple[VolumeMount, ...] = ()
     launch: Launch | None = None  # kept for the helpers of a task with volumes
+    pausable: tuple[Process, ...] = ()  # the shims of the tasks that this helper may pause
     deadline_ms: int = 0
     stop_ms: int = 0
     cpu_ms: int = 0
@@ -383,6 +385,7 @@ class Supervisor:
         task.uses = tuple(map(str, launch.uses))
         task.volumes = launch.volumes
         task.launch = launch if launch.volumes else None
+        task.pausable = self._shims_with(launch.volumes) if launch.may_pause else ()
         task.control, theirs = socket.socketpair()
         with theirs:
             task.control.setblocking(False)
@@ -391,6 +394,11 @@ class Supervisor:
             if task.shim == 0:
                 self._become_shim(task, launch, theirs)
         task.detector = HangDetector(task.shim, self._hang_ms / 1000)
+
+    def _shims_with(self, volumes: Collection[VolumeMount]) -> tuple[Process, ...]:
+        keys = {mount.key for mount in volumes}
+        users = [task for task in self._live.values() if task.shim and any(mount.key in keys for mount in task.volumes)]
+        return tuple(filter(None, (read_process(task.shim) for task in users)))
 
     def _become_shim(self, task: _Task, launch: Launch, control: socket.socket) -> NoReturn:
         try:
@@ -401,7 +409,7 @@ class Supervisor:
             close_descriptors(keep=[control.fileno(), self._shims_lock])
             runner = os.getppid()
             hidden = [*self._hidden, *(Path(path).resolve() for path in launch.hidden)]
-            Shim(launch, task.status.port, control, self._layout, task.cgroup, hidden, task.account).run()
+            Shim(launch, task.status.port, control, self._layout, task.cgroup, hidden, task.account, task.pausable).run()
             if task.cgroup is not None and self._cgroup is not None:
                 _destroy_with_build(task.cgroup)
                 if os.getppid() != runner:
@@ -464,6 +472,7 @@ class Supervisor:
     def _publish_end(self, task: _Task, status: TaskStatus) -> None:
         task.status = status
         del self._live[status.task]
+        resume_tasks(task.pausable)  # in case the helper was killed during a pause
         self.version += 1
         for port in filter(None, (status.port, *dict(status.ports).values())):
             self._ports.release(port)

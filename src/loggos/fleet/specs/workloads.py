@@ -224,6 +224,7 @@ class VolumeSpec(Record, frozen=True):
     is_backed_up: bool = False
     backup_command: tuple[str, ...] = ()  # makes it consistent before it is copied
     backup_paths: tuple[str, ...] = ()  # all that is copied, relative to the volume; empty for everything
+    is_opted_out: bool = False  # its fleet file says `backup = false` (rules/volume_backups.py)
 
     @property
     def variable(self) -> str:

@@ -17,7 +17,7 @@ from loggos.fleet.fleet_file.workload import default_spec
 from loggos.fleet.managed.registry import is_database
 from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.rules.trials import NO_TRIAL_MS
-from loggos.fleet.specs.workloads import RELEASE, Kind, WorkloadSpec, scoped
+from loggos.fleet.specs.workloads import RELEASE, Kind, VolumeSpec, WorkloadSpec, scoped
 
 if TYPE_CHECKING:
     from loggos.fleet.fleet_file.reader import FleetFile
@@ -79,7 +79,7 @@ def _stand_in(spec: WorkloadSpec, names: set[str], proxy_port: int) -> WorkloadS
         silence_ms=spec.silence_ms,
         streams_uploads=spec.streams_uploads,
         streams_responses=spec.streams_responses,
-        volumes=tuple(replace(each, size_mib=0, is_backed_up=False, backup_command=(), backup_paths=()) for each in spec.volumes),
+        volumes=tuple(VolumeSpec(each.name, path=each.path, is_backed_up=True) for each in spec.volumes),
         bucket=spec.bucket,
         bucket_url=f"http://localhost:{proxy_port}" if spec.bucket_url else "",
         bucket_public=spec.bucket_public,

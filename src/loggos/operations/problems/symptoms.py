@@ -44,6 +44,7 @@ _KINDS_BY_SECTION: Final = {
         "backup_overdue",
         "backup_incomplete",
         "backup_unencrypted",
+        "volume_not_backed_up",
         "backup_behind",
         "backup_verify_failed",
         "backup_prune_failed",

@@ -46,8 +46,6 @@ _CODES: Final = (
     (re.compile(r"this (node|agent) has no route "), ErrorCode.UNKNOWN_ENDPOINT),
     (re.compile(r"a \w+ has no metric "), ErrorCode.UNKNOWN_METRIC),
 )
-# The start of the error that the program which archives a volume prints if the volume was written to meanwhile.
-FILES_CHANGED: Final = "files changed while they were read"
 _UNKNOWN_FIELD: Final = re.compile(r"unknown field `(\w+)`")
 # The first text reports a request that a runner does not know, and the second a request that another agent does not know.
 _UNKNOWN_CALLS: Final = ("it does not know the call", "its agent does not know the request")
@@ -90,11 +88,6 @@ def unknown_field(error: Exception) -> str:
 def is_unknown_call(error: Exception) -> bool:
     """Return whether a runner, or another node's agent, has rejected a request because its release predates that request."""
     return any(text in str(error) for text in _UNKNOWN_CALLS)
-
-
-def have_files_changed(output: str) -> bool:
-    """Return whether the output that a runner returns for a volume's archiver says that files changed during the copy."""
-    return FILES_CHANGED in output
 
 
 def has_found_no_node(note: str) -> bool:

@@ -53,6 +53,7 @@ class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
         for queue in command.queues:
             self.queues.put(queue)
         for spec in specs:
+            self._store_backup_choices(spec, command.user, stamps)
             if not name or not is_released(spec):
                 self._apply_spec(spec, command.user, index, stamps)
         for owned in owned_names(specs):

@@ -9,7 +9,9 @@ from msgspec.structs import replace
 from loggos.base.ids import Index, Stamps
 from loggos.fleet.choices.rules import can_have
 from loggos.fleet.rules.releases import allowed_replicas, declared_replicas
+from loggos.fleet.rules.volume_backups import differs_only_in_backups, is_undecided, with_choices_of
 from loggos.fleet.specs.bounds import REVISIONS_KEPT, clipped
+from loggos.fleet.specs.levels import VOLUME_BACKUP_LEVEL
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.commands import CONDITIONS_LEVEL
 from loggos.fleet.state.table_rows import Revision, RolloutState, Run, RunState, Workload
@@ -24,6 +26,18 @@ class RevisionSteps(FleetTables):
         number = earlier[-1][1] + 1 if earlier else 1
         self.revisions.put(Revision(spec.name, number, spec, clipped(user), stamps.wall_ms, commit=commit))
         return number
+
+    def _store_backup_choices(self, spec: WorkloadSpec, user: str, stamps: Stamps) -> None:
+        """Write into a workload's revisions whether its volumes are backed up, as `spec` is being applied."""
+        if stamps.level < VOLUME_BACKUP_LEVEL or all(map(is_undecided, spec.volumes)):
+            return
+        workload = self.workloads.get(spec.name)
+        for revision in self.revisions_of(spec.name):
+            amended = spec if differs_only_in_backups(revision.spec, spec) else with_choices_of(revision.spec, spec)
+            if amended != revision.spec:
+                self.revisions.put(replace(revision, spec=amended))
+                if workload is not None and workload.revision == revision.number:
+                    self._record(spec.name, stamps, "changed the backups of its volumes", user)
 
     def _trim_revisions(self, name: str) -> None:
         """Drop a workload's older revisions, except those to which a row refers."""
@@ -67,6 +81,10 @@ class RevisionSteps(FleetTables):
         """Return the row of a workload at the start of a rollout of a revision. A count that was scaled stays if it can."""
         before = self.spec_of(workload)
         spec = self.revisions[workload.name, number].spec
+        # A revision from before this level may lack a choice that a later one has made.
+        if stamps.level >= VOLUME_BACKUP_LEVEL and any(map(is_undecided, spec.volumes)):
+            spec = with_choices_of(spec, before)
+            self.revisions.put(replace(self.revisions[workload.name, number], spec=spec))
         keeps_count = spec.autoscale is not None or declared_replicas(spec) == declared_replicas(before)
         stable_replicas = workload.replicas if workload.revision == workload.stable else workload.stable_replicas
         # The autoscaler waits for a revert, so it cannot restore a count that the abandoned revision has lowered.

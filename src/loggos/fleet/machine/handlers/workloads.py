@@ -57,6 +57,7 @@ class WorkloadHandlers(RevisionSteps):
         for spec in specs:
             if spec.session is not None and spec.session.is_admin and spec.name not in self.workloads:
                 self._record(spec.session.workload, stamps, f"ran {spec.command[0]} as the superuser", command.user)
+            self._store_backup_choices(spec, command.user, stamps)
             self._apply_spec(spec, command.user, index, stamps)
         return int(index)
 
