@@ -168,6 +168,53 @@ def test_a_declared_role_has_its_access_to_later_tables_and_no_more(plain, numbe
         plain.run(present.of("loader"), "DELETE FROM later.t")
 
 
+HIDDEN = ("pg_authid", "pg_shadow", "pg_subscription", "pg_user_mapping", "pg_statistic", "of_extension", "of_administrator")
+SECRETS = """
+CREATE SUBSCRIPTION feed CONNECTION 'password=secret' PUBLICATION p WITH (connect = false, slot_name = NONE);
+CREATE EXTENSION postgres_fdw; CREATE SERVER other FOREIGN DATA WRAPPER postgres_fdw;
+CREATE USER MAPPING FOR PUBLIC SERVER other OPTIONS (password 'secret');
+CREATE TABLE public.of_extension AS SELECT 'secret'; ALTER EXTENSION postgres_fdw ADD TABLE public.of_extension;
+CREATE VIEW public.of_administrator AS SELECT rolpassword FROM pg_authid;
+"""
+
+
+@pytest.mark.parametrize("is_from_earlier_release", [False, True])
+def test_a_declared_role_reads_all_data_and_no_credentials(plain, is_from_earlier_release):
+    if is_from_earlier_release:
+        plain.admin('DROP OWNED BY "loggos-read", "loggos-write"; DROP ROLE "loggos-read", "loggos-write"')
+        plain.admin("GRANT pg_read_all_data TO reports, loader, feed; GRANT pg_write_all_data TO loader")
+    plain.run(logins().of(), "CREATE SCHEMA shop; CREATE TABLE shop.orders (id serial); CREATE VIEW shop.v AS TABLE shop.orders")
+    plain.admin(f"{SECRETS} CREATE SCHEMA other; CREATE TABLE other.t AS SELECT 1")
+    try:
+        with plain.connect(logins().of("reports")) as reports, plain.connect(logins().of()) as owner:
+            reconcile(plain.server, logins())
+            owner.execute("SELECT 'secret'")
+            plain.run(logins().of("loader"), "INSERT INTO shop.orders DEFAULT VALUES")
+            assert reports.execute("SELECT * FROM shop.v, other.t, shop.orders_id_seq").fetchone()[:3] == (1, 1, 1)
+            visible = (
+                "SELECT query FROM pg_stat_activity WHERE usename = 'app' UNION SELECT umoptions::text FROM pg_user_mappings"
+            )
+            assert "secret" not in str(reports.execute(visible).fetchall())
+        for role in "reports", "loader", "feed":
+            for name in HIDDEN:
+                with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                    plain.run(logins().of(role), f"TABLE {name}")
+        before = plain.admin("SELECT pg_current_snapshot()::text")
+        assert reconcile(plain.server, logins()) == [] and plain.admin("SELECT pg_current_snapshot()::text") == before
+    finally:
+        plain.admin("DROP SUBSCRIPTION feed")
+
+
+def test_a_subscription_waits_for_the_standby_unless_it_asks_for_local_commits(plain):
+    create = "CREATE SUBSCRIPTION {} CONNECTION '' PUBLICATION p WITH (connect = false, slot_name = NONE{})"
+    plain.admin(create.format('"By default"', ""))
+    plain.admin(create.format("fast", ", synchronous_commit = local"))
+    reconcile(plain.server, logins())
+    found = plain.admin("SELECT subname, subsynccommit FROM pg_subscription ORDER BY 1")
+    plain.admin('DROP SUBSCRIPTION "By default"; DROP SUBSCRIPTION fast')
+    assert found == [("By default", "on"), ("fast", "local")]
+
+
 def test_a_declared_role_loses_the_powers_that_an_administrator_gave_its_namesake(plain):
     plain.admin("CREATE ROLE dba SUPERUSER CREATEROLE BYPASSRLS IN ROLE postgres; CREATE ROLE other LOGIN PASSWORD 'own'")
     reconcile(plain.server, logins(declared=(("dba", "read"),)))

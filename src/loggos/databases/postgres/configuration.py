@@ -18,11 +18,14 @@ from loggos.fleet.managed.postgres.rules import LEADER_TTL_S, MAX_CONNECTIONS, S
 LOOP_S: Final = 1  # after a promotion, commits wait until the other standby's next loop
 # Ends the statement of a client that has gone, such as a stopped migration. PostgreSQL 14 supports that only on Linux.
 _CLIENT_CHECK: Final = {"client_connection_check_interval": "2s"} if sys.platform == "linux" else {}
+# Otherwise its subscriptions confirm changes that a fail-over loses. roles.py does the same for those of PostgreSQL itself.
+_DURABLE_PGLOGICAL: Final = {"pglogical.synchronous_commit": "on"}
 
 
 def tunable_settings(instance: Instance) -> dict[str, str]:
     """Return the settings that follow from the memory and the volume's size, overridden by those of the fleet file."""
     memory_mib = instance.memory_mib
+    has_pglogical = "pglogical" in dict(instance.postgres.settings).get("shared_preload_libraries", "")
     return {
         "shared_buffers": f"{memory_mib // 4}MB",
         "effective_cache_size": f"{memory_mib * 3 // 4}MB",
@@ -43,6 +46,7 @@ def tunable_settings(instance: Instance) -> dict[str, str]:
         "log_timezone": "UTC",
         "logging_collector": "off",
         **_CLIENT_CHECK,
+        **(_DURABLE_PGLOGICAL if has_pglogical else {}),
         **dict(instance.postgres.settings),
     }
 

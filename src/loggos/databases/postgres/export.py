@@ -12,8 +12,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from loggos.databases.postgres.privileges import DEFAULT_PRIVILEGES
 from loggos.fleet.export.dialect import Manifest, workload_name
-from loggos.fleet.managed.postgres.role_rules import GROUPS
+from loggos.fleet.managed.postgres.role_rules import GROUPS, READS, WRITES
 from loggos.fleet.specs.uses import REFERENCE
 from loggos.fleet.specs.workloads import WorkloadSpec
 
@@ -31,6 +32,7 @@ def manifests(spec: WorkloadSpec) -> list[Manifest]:
     parameters = {"shared_buffers": f"{spec.resources.memory_mib // 4}MB", **dict(spec.postgres.settings)}
     libraries = parameters.pop("shared_preload_libraries", "").replace(",", " ").split()
     roles = [_role(spec, name, access) for name, access in spec.database_roles]
+    groups = [f'CREATE ROLE "{READS}"', f'CREATE ROLE "{WRITES}"', *DEFAULT_PRIVILEGES] if roles else []
     body = {
         "instances": spec.count,
         "storage": {"size": f"{spec.volumes[0].size_mib}Mi"},
@@ -41,7 +43,7 @@ def manifests(spec: WorkloadSpec) -> list[Manifest]:
             "synchronous": {"method": "any", "number": 1} if spec.count > 1 else None,
         },
         "managed": {"roles": roles} if roles else None,
-        "bootstrap": {"initdb": {"postInitApplicationSQL": extensions}},
+        "bootstrap": {"initdb": {"postInitApplicationSQL": extensions + groups}},
     }
     return [{"apiVersion": "postgresql.cnpg.io/v1", "kind": "Cluster", "metadata": {"name": workload_name(spec)}, "spec": body}]
 

@@ -11,18 +11,24 @@ role's settings, and has the setting `role`, so that its sessions act as the rol
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
 
 from loggos.databases.postgres.logins import Logins, user_of, verifier
+from loggos.databases.postgres.privileges import GRANT_MISSING
+from loggos.databases.postgres.programs import DatabaseError
 from loggos.databases.postgres.server import Server
 from loggos.fleet.managed.postgres.names import DATABASE, KEEPER, OWNER, REPLICATOR, SUPERUSER
 from loggos.fleet.managed.postgres.role_rules import GROUPS, READS, WRITES
 
 MARK: Final = "Managed by Loggos"  # A role with this comment loses its login when it is not wanted any more.
+# These groups of PostgreSQL also open the catalogs with passwords. Up to release 0.24.0, declared roles were their members.
+_TOO_WIDE: Final = ("pg_read_all_data", "pg_write_all_data")
 # PostgreSQL stores these settings as lists, whose items may be quoted.
 _LIST_SETTINGS: Final = re.compile(r"search_path|temp_tablespaces|\w+_preload_libraries")
 # These settings keep verifiers out of all logs and statistics. They also keep a commit from waiting for a standby, which may
@@ -38,6 +44,9 @@ _CATALOG: Final = f"""
 SELECT json_build_object(
     'is_standby', pg_is_in_recovery(),
     'is_closed', EXISTS (SELECT FROM pg_database WHERE datname = '{DATABASE}' AND (datconnlimit = 0 OR NOT datallowconn)),
+    'unsafe_subscriptions', ARRAY(
+        SELECT json_build_array(datname, subname) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+        WHERE lower(subsynccommit) IN ('off', 'false', 'no', '0') AND datallowconn),
     'roles', json_object_agg(rolname, json_build_object(
         'can_login', rolcanlogin, 'is_superuser', rolsuper, 'is_replicator', rolreplication, 'verifier', rolpassword,
         'expires', coalesce(rolvaliduntil < 'infinity', false), 'has_no_connections', rolconnlimit = 0,
@@ -61,6 +70,8 @@ _CLOSE_PUBLIC: Final = f"""
 SELECT 'GRANT CREATE ON SCHEMA public TO {OWNER}', 'REVOKE CREATE ON SCHEMA public FROM PUBLIC'
 FROM pg_namespace WHERE nspname = 'public' AND has_schema_privilege('public', oid, 'CREATE') \\gexec
 """
+
+logger = logging.getLogger("loggos.fleet.postgres")
 
 _Settings = dict[tuple[str, str], tuple[str, ...]]  # The key is a database ("" for all) and a setting's name.
 
@@ -87,6 +98,7 @@ class _Catalog(msgspec.Struct, frozen=True):
 
     is_standby: bool
     is_closed: bool
+    unsafe_subscriptions: list[tuple[str, str]]  # each is a database and a subscription whose synchronous_commit is off
     roles: dict[str, _ActualRole]
 
     def role(self, name: str) -> _ActualRole:
@@ -171,9 +183,9 @@ def _privileges(role: str, access: str, catalog: _Catalog) -> Iterator[str]:
         return
     for group in (READS, WRITES):
         if group in GROUPS[access] and group not in actual.groups:
-            yield f"GRANT {group} TO {_identifier(role)}"
+            yield f"GRANT {_identifier(group)} TO {_identifier(role)}"
         elif group not in GROUPS[access] and group in actual.groups:
-            yield f"REVOKE {group} FROM {_identifier(role)}"
+            yield f"REVOKE {_identifier(group)} FROM {_identifier(role)}"
 
 
 def _adoption(name: str, actual: _ActualRole, groups: Sequence[str]) -> Iterator[str]:
@@ -186,6 +198,8 @@ def _repairs(logins: Logins, catalog: _Catalog) -> Iterator[str]:
     """Yield the statements that make the wanted logins work, and that lock the marked roles which are no longer wanted."""
     if catalog.is_closed:
         yield f"ALTER DATABASE {DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1"
+    if any(role.access for role in logins.roles):
+        yield from (f"CREATE ROLE {_identifier(group)}" for group in (READS, WRITES) if group not in catalog.roles)
     kept: set[str] = set()
     for role in logins.roles:
         # The role itself has a password only if it is among the accepted logins, which ends with its first rotation.
@@ -253,7 +267,39 @@ def reconcile(server: Server, logins: Logins) -> list[str]:
         sql(f"SELECT pg_terminate_backend(pid, 1000) FROM unnest(ARRAY{pids}) pid")
     if not catalog.is_standby:
         _tidy_objects(server, logins, catalog)
+        # These steps may wait for the application's locks, which must hold up neither a recovery nor a rotation.
+        for step in partial(_grant_data, server, logins), partial(_make_subscriptions_durable, server):
+            try:
+                statements += step(catalog)
+            except DatabaseError as error:
+                logger.warning("privileges or subscriptions cannot be reconciled yet: %s", error)
     return _described(statements)
+
+
+def _grant_data(server: Server, logins: Logins, catalog: _Catalog) -> list[str]:
+    """Let the declared roles use the application's data and nothing else. Return the statements that took access away."""
+    declared = [role.name for role in logins.roles if role.access]
+    if not declared:
+        return []
+    too_wide = [(group, name) for name in declared for group in _TOO_WIDE if group in catalog.role(name).groups]
+    revocations = [f"REVOKE {group} FROM {_identifier(name)}" for group, name in too_wide]
+    # The grants come first, so that a role never lacks its access in between.
+    server.sql(_SESSION + GRANT_MISSING + ";\n".join(revocations))
+    return revocations
+
+
+def _make_subscriptions_durable(server: Server, catalog: _Catalog) -> list[str]:
+    """Make the subscriptions wait for the synchronous standby, and return the statements that were needed.
+
+    By PostgreSQL's default, a subscription confirms changes that only the primary has. A publisher sends nothing twice, so a
+    fail-over would lose them. No setting of the server changes that default.
+    """
+    statements = []
+    for database, name in catalog.unsafe_subscriptions:
+        statement = f"ALTER SUBSCRIPTION {_identifier(name)} SET (synchronous_commit = on)"
+        server.sql(f"{_SESSION}{statement};", database=database)
+        statements.append(statement)
+    return statements
 
 
 def _tidy_objects(server: Server, logins: Logins, catalog: _Catalog) -> None:

@@ -1,4 +1,4 @@
-"""Which PostgreSQL roles a fleet file may declare for a database, and the built-in roles that give each its access.
+"""Which PostgreSQL roles a fleet file may declare for a database, and the groups that give each its access.
 
 A *fleet file* is the TOML file in which a user declares an application. A role's *access* is "read", "write" or "replication".
 """
@@ -10,10 +10,9 @@ from typing import Final
 
 from loggos.fleet.managed.postgres.names import API_USER, KEEPER, OWNER, REPLICATOR, SUPERUSER
 
-# Roles get their access from PostgreSQL's predefined groups. Default privileges would miss the objects that another role
-# creates, or that an import reassigns.
-READS: Final = "pg_read_all_data"
-WRITES: Final = "pg_write_all_data"
+# Roles get their access from these groups (databases/postgres/privileges.py). No declared role can have a name with a hyphen.
+READS: Final = "loggos-read"
+WRITES: Final = "loggos-write"
 GROUPS: Final = {"read": (READS,), "write": (READS, WRITES), "replication": (READS,)}  # the groups that each access joins
 # The roles that Loggos itself creates, and two names that PostgreSQL reserves.
 _TAKEN: Final = (OWNER, SUPERUSER, REPLICATOR, API_USER, KEEPER, "public", "none")
