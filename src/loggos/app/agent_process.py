@@ -24,6 +24,7 @@ from loggos.base.errors import ConfigError
 from loggos.capacity.measure.api import MeasureApi
 from loggos.databases.api.activity import StatementsApi
 from loggos.databases.api.archive_api import ArchiveApi
+from loggos.databases.api.default_replicas import check_replicas
 from loggos.databases.api.drill_api import DrillApi
 from loggos.databases.api.rotation import Rotations
 from loggos.databases.api.shrinking import release_sole_primaries
@@ -178,6 +179,7 @@ class AgentProcess(NodeChild):
             archive_rights.check_apply,  # May the caller run this code and these images?
             node_checks.check_apply,  # Do the nodes' ports, runners and proxies allow it?
             database_archives.check_apply,  # Does each database keep the major version of its data?
+            partial(check_replicas, agent),  # How many replicas does a database get whose table sets none, and do they fit?
         )
         databases = database_archives, self._rotations, SwitchoverApi(self._host), DrillApi(agent, self.code_store)
         upgrades = UpgradeApi(agent, database_archives)

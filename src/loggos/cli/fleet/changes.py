@@ -17,7 +17,7 @@ from loggos.cli.fleet.addresses import show_routes, site_url
 from loggos.cli.fleet.applications import AnyName, find_application
 from loggos.cli.fleet.certificates import show_certificates
 from loggos.cli.fleet.destroy import confirm_removal, should_ask
-from loggos.cli.fleet.operator_choices import applied_lines, release_settings
+from loggos.cli.fleet.operator_choices import applied_lines, release_settings, with_database_replicas
 from loggos.cli.fleet.outcomes import print_outcomes, with_outcomes
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.releasing import await_release, await_removal, require_done
@@ -43,7 +43,7 @@ from loggos.fleet.api.endpoints.workloads import (
     Submit,
 )
 from loggos.fleet.api.views import Applied, Refusal, Status, Submission
-from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.specs.workloads import RELEASE, Image, Kind, QueueSpec, WorkloadSpec, scoped
 from loggos.protocols.api.error_codes import ErrorCode
 from loggos.protocols.api.hello import HELLO
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from loggos.fleet.state.applications import Environment
 
 # The arguments of `fleet.apply` that an older agent may reject: those that a release can do without, and what the others are for.
-_DISPENSABLE: Final = ("project", "may_replace", "commit", "keeps")
+_DISPENSABLE: Final = ("project", "may_replace", "commit", "keeps", "default_replicas")
 _INDISPENSABLE: Final = {"environment": "environments", "pages": "pages of applications"}
 
 
@@ -120,6 +120,7 @@ def release_file(
     `claim` has the arguments that do not come from the file, such as the project.
     """
     submission = _submit(api, read, specs, claim, is_dry_run=is_dry_run)
+    specs = with_database_replicas(specs, submission.workloads)
     for warning in submission.warnings:
         warn(warning)
     if read.environment and not options.as_json:
@@ -165,7 +166,8 @@ def try_file(
     read = read_chosen(file, env)
     read = without_shared_tables(read, as_json=True) if read.environment else read
     specs = upload_sources(read, api, is_dry_run=True)
-    return specs, read.queues, _submit(api, read, specs, Submit(project=project_of(read)), is_dry_run=True)
+    submission = _submit(api, read, specs, Submit(project=project_of(read)), is_dry_run=True)
+    return with_database_replicas(specs, submission.workloads), read.queues, submission
 
 
 def _warn_of_hidden_variables(api: FleetClient, file: FleetFile) -> None:
@@ -207,6 +209,7 @@ def _submit(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec], cl
         promoted=claim.promoted,
         keeps=tuple(settings["keeps"]) if "keeps" in settings else None,
         pages=settings.get("pages"),
+        default_replicas=tuple(spec.name for spec in specs if is_database(spec) and "replicas" not in file.sections[spec.name]),
     )
     too_recent = _level_refusals(api, specs)
     submission = Submission(refusals=too_recent) if too_recent else _call_any_agent(api, arguments)

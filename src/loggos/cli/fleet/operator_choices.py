@@ -58,6 +58,12 @@ def with_kept_counts(specs: Sequence[WorkloadSpec], applied: Sequence[Applied]) 
     return [replace(spec, count=counts.get(spec.name, spec.count)) for spec in specs]
 
 
+def with_database_replicas(specs: Sequence[WorkloadSpec], applied: Sequence[Applied]) -> list[WorkloadSpec]:
+    """Return the specifications with the databases' numbers of replicas, which the cluster chooses if the file sets none."""
+    counts = {workload.name: workload.replicas for workload in applied if workload.replicas}
+    return [replace(spec, count=counts.get(spec.name, spec.count)) for spec in specs]
+
+
 def _by(user: str, wall_ms: int) -> str:
     when = f"at {text.moment(wall_ms)}"
     return f"by {user} {when}" if user else when
@@ -69,8 +75,10 @@ def _described(choice: ChoiceView) -> str:
 
 
 def applied_lines(applied: Applied, *, is_dry_run: bool) -> Iterator[str]:
-    """Yield a line for each choice that `apply` keeps against the file, or overrides."""
+    """Yield a line for each choice that `apply` keeps against the file, or overrides, and for a new database's standbys."""
     name = applied.name
+    if applied.action == "created" and applied.replicas > 1:
+        yield f"{name}: {'would have' if is_dry_run else 'has'} {applied.replicas} replicas"
     for choice in applied.kept:
         advice = f"`loggos fleet start {name}` starts it" if choice.is_stop else "`replicas` in the file would override that"
         state = "stopped" if choice.is_stop else f"at {counted(choice.replicas, 'replica')}"

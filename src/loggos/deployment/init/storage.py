@@ -220,7 +220,7 @@ def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, 
     """Add the table [postgres.NAME], and set the project's variables: the URLs in `schemes`, and the `parts`."""
     prefix = name.upper()
     draft.use(name, "DATABASE_URL")
-    draft.remark(f"postgres.{name}", "With replicas = 3, the database outlasts the loss of a node.")
+    draft.remark(f"postgres.{name}", "On three or more machines, it gets three replicas, and outlasts the loss of one.")
     values = {variable: f"${{{prefix}_{part}}}" for variable, part in parts.items()}
     if parts and "PORT" not in parts.values():
         values["PGPORT"] = f"${{{prefix}_PORT}}"  # Drivers read it if they are given no port.
@@ -368,7 +368,7 @@ def _add_redis(draft: Draft, project: Project, variables: dict[str, Variable], h
         return
     name = "redis-server" if "service.redis" in draft.tables else "redis"
     draft.use(name, "REDIS_URL")
-    draft.remark(f"redis.{name}", "With replicas = 3, Redis outlasts the loss of a node.")
+    draft.remark(f"redis.{name}", "On three or more machines, it gets three replicas, and outlasts the loss of one.")
     draft.provide("REDIS_URL", "REDIS_HOST", "REDIS_PORT", "REDIS_PASSWORD", "REDIS_USER", *urls, *queues)
     other = f"To keep another, remove it, also from `uses`, and run `loggos secret set REDIS_URL --app {draft.name}`"
     draft.guesses.append(f"[redis.{name}] provides $REDIS_URL. It needs Redis or Valkey on the nodes. {other}.")

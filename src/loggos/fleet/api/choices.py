@@ -24,6 +24,7 @@ from loggos.fleet.api.status import choice_view
 from loggos.fleet.api.views import Applied, MaintenanceView, ReleaseView, Submission
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.choices.rules import choices_of, outlasts
+from loggos.fleet.managed.registry import is_database
 from loggos.fleet.proxy.needed import missing_proxy
 from loggos.fleet.rules.releases import declared_replicas
 from loggos.fleet.specs.levels import RELEASES_LEVEL
@@ -144,4 +145,5 @@ def with_choices(tables: FleetTables, applied: Applied, spec: WorkloadSpec, comm
         prevented_action = "resumed" if kept[-1].is_stop else "scaled"  # what the file would have done without that choice
         if action == prevented_action:
             action = "unchanged"
-    return replace(applied, action=action, kept=tuple(kept), overridden=tuple(overridden))
+    replicas = spec.count if is_database(spec) else 0
+    return replace(applied, action=action, kept=tuple(kept), overridden=tuple(overridden), replicas=replicas)

@@ -179,6 +179,7 @@ class Applied(View, frozen=True):
     kept: tuple[ChoiceView, ...] = ()  # although the file says otherwise
     overridden: tuple[ChoiceView, ...] = ()
     options: tuple[str, ...] = ()  # the keys of [proxy] for which the field `environment` differs
+    replicas: int = 0  # of a database, whose number the cluster may have chosen
 
 
 class Refusal(View, frozen=True):

@@ -55,6 +55,7 @@ class Submit(Arguments, frozen=True):
     # The workloads for which a replica count or a stop that an operator has set by a command stays in effect.
     keeps: tuple[str, ...] | None = None
     pages: Pages | None = None  # the application's own maintenance page and error page
+    default_replicas: tuple[str, ...] = ()  # the databases whose number of replicas the cluster chooses
 
 
 class ListWorkloads(Arguments, frozen=True):

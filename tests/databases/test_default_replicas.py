@@ -1,0 +1,96 @@
+"""The number of replicas of a database whose table sets none."""
+
+import json
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from loggos.databases.api.default_replicas import first_replicas, present_replicas, room_refusals
+from loggos.fleet.fleet_file.reader import parse_fleet_file
+from loggos.fleet.placement.tables import Tables
+from loggos.fleet.state.applications import Environment
+from loggos.fleet.state.table_rows import FleetNode, NodeOffer, Volume, VolumeState
+from tests.fleet.running import running_fleet
+
+
+def specs_of(text):
+    return parse_fleet_file(text, Path("fleet.toml")).specs
+
+
+def machines(*memories_mib):
+    offers = [NodeOffer(f"10.0.0.{number}", 4_000, mib) for number, mib in enumerate(memories_mib, 1)]
+    return tuple(FleetNode(number, 1, offer, is_live=True) for number, offer in enumerate(offers, 1))
+
+
+THREE = machines(1_024, 1_024, 1_024)
+(DATABASE,) = specs_of("[postgres.db]")
+
+
+@pytest.mark.parametrize(
+    ("nodes", "expected"),
+    [
+        (THREE, 3),
+        (machines(*[1_024] * 5), 3),
+        (THREE[:2], 1),
+        ([replace(node, offer=THREE[0].offer) for node in THREE], 1),
+        ((*THREE[:2], replace(THREE[2], is_live=False)), 3),
+        ((*THREE[:2], replace(THREE[2], is_draining=True)), 1),
+        ((*THREE[:2], replace(THREE[2], offer=replace(THREE[2].offer, taints=("gpu",)))), 1),
+    ],
+    ids=["three", "five", "two", "three nodes on one machine", "one is down", "one is leaving", "one is reserved"],
+)
+def test_a_database_gets_three_replicas_where_three_machines_could_run_it(nodes, expected):
+    assert first_replicas(DATABASE, nodes, None) == expected
+
+
+@pytest.mark.parametrize(("name", "expected"), [("staging", 1), ("preview", 1), ("production", 3)])
+def test_only_production_gets_three_replicas(name, expected):
+    assert first_replicas(DATABASE, THREE, Environment("shop", name)) == expected
+
+
+@pytest.mark.parametrize(("numbers", "expected"), [((), 0), ((0,), 1), ((0, 1, 2), 3), ((1,), 3), ((0, 4), 5)])
+def test_a_removed_database_returns_with_all_of_its_volumes(numbers, expected):
+    volumes = [Volume(number, "db", number, "data", state=VolumeState.CREATED) for number in numbers]
+    deleted = Volume(9, "db", 6, "data", state=VolumeState.DELETING)
+    tables = SimpleNamespace(workloads={}, volumes_of=lambda name: [*volumes, deleted])
+    assert present_replicas(tables, "db") == expected
+
+
+def refused(nodes, text):
+    specs = [replace(spec, count=3) if spec.name == "db" else spec for spec in specs_of(text)]
+    return [(each.name, each.key) for each in room_refusals(Tables(nodes, (), ()), specs, (), ["db"])]
+
+
+def test_three_replicas_that_do_not_fit_are_refused_by_their_key():
+    assert refused(THREE, "[postgres.db]") == []
+    assert refused(machines(4_096, 4_096, 256), "[postgres.db]") == [("db", "replicas")]
+    assert refused((*THREE[:2], replace(THREE[2], is_live=False)), "[redis.db]") == [("db", "replicas")]
+
+
+def test_three_replicas_are_refused_only_for_the_room_that_they_take_from_a_service():
+    service = '[postgres.db]\n[service.web]\ncommand = "run"\nmemory = "900MiB"\nreplicas = '
+    assert refused(THREE, f"{service}2") == [("db", "replicas")]
+    assert refused(machines(1_024, 1_024, 1_024), service.replace("900", "500") + "3") == []
+
+
+def dry_run(fleet, folder, text):
+    """Return what applying a fleet file would do to its only database, and which of that database's settings would change."""
+    (folder / "fleet.toml").write_text(text)
+    result = json.loads(fleet.cli("fleet", "apply", "--dry-run", "--json", cwd=folder).stdout)
+    (applied,) = result["applied"]
+    return applied["action"], applied["replicas"], [each for change in result["changes"] for each in change["differences"]]
+
+
+@pytest.mark.process
+def test_one_machine_gives_one_replica_and_a_database_keeps_its_number(tmp_path):
+    with running_fleet(3) as fleet:
+        assert dry_run(fleet, tmp_path, "[redis.jobs]")[:2] == ("created", 1)
+        waiting = '[redis.jobs]\nconstraints = ["rack = none"]\n'  # so that no Redis needs to run
+        (tmp_path / "fleet.toml").write_text(f"{waiting}replicas = 3")
+        fleet.cli("fleet", "apply", "--detach", cwd=tmp_path)
+        assert dry_run(fleet, tmp_path, waiting) == ("unchanged", 3, [])
+        fleet.cli("fleet", "apply", "--detach", cwd=tmp_path)
+        assert fleet.call("fleet.show", name="jobs")["spec"]["count"] == 3
+        assert dry_run(fleet, tmp_path, f"{waiting}replicas = 1")[:2] == ("updated", 1)
