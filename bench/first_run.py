@@ -1,6 +1,6 @@
 """Measures a newcomer's waits: from a clone to the README's first response, and a first `dev.py test` with its set-up.
 
-The last commit and the last release take turns. Each run has a fresh clone and empty caches of pip and uv, and follows the README
+The last commit and release 0.23.0 take turns. Each run has a fresh clone and empty caches of pip and uv, and follows the README
 of its own commit. It needs a package index, PostgreSQL, curl, the git history, and the default ports of `loggos up`.
 """
 
@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 
 from bench.release_time import THIS, Samples, table_of
 from loggos.bench import report, workspace
-from loggos.bench.against_releases import LAST_RELEASE, ROOT
+from loggos.bench.against_releases import GOALS_RELEASE, ROOT
 
 ACTIVATE: Final = ". venv/bin/activate"
 # Each phase is named by the beginning of its command in the README.
@@ -161,10 +161,10 @@ def measure(figure: Figure, commits: dict[str, str], home: Path, rounds: int) ->
 def add_figure(result: report.BenchReport, figure: Figure, samples: Samples) -> None:
     """Add a figure's phases and its share of the release's time to the report."""
     ours = median(samples[TOTAL, THIS])
-    released = median(samples[TOTAL, LAST_RELEASE])
+    released = median(samples[TOTAL, GOALS_RELEASE])
     share = f"a share of {ours / released:.2f}; floor {figure.floor}, goal {figure.goal}"
     result.facts[figure.title] = f"{ours:.0f} s against {released:.0f} s, {share}"
-    result.tables.append(table_of(f"Seconds: {figure.title}", samples, (LAST_RELEASE, THIS)))
+    result.tables.append(table_of(f"Seconds: {figure.title}", samples, (GOALS_RELEASE, THIS)))
     if ours > figure.floor * released:
         result.problems.append(f"{figure.title}: the floor is missed")
 
@@ -185,7 +185,7 @@ def main() -> int:
     with workspace.directory(given.data, result) as home:
         for name in [given.only] if given.only else FIGURES:
             try:
-                samples = measure(FIGURES[name], {LAST_RELEASE: LAST_RELEASE, THIS: head}, home, given.rounds)
+                samples = measure(FIGURES[name], {GOALS_RELEASE: GOALS_RELEASE, THIS: head}, home, given.rounds)
             except StepFailedError as error:
                 result.problems.append(f"{FIGURES[name].title}: {error}")
             else:

@@ -1,6 +1,6 @@
 """Measures the CPU that each further idle application costs Loggos, on one secured node without databases.
 
-A node of the last commit and one of the last release take turns. It needs Linux and the git history.
+A node of the last commit and one of release 0.23.0 take turns. It needs Linux and the git history.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final
 
 from bench.release_time import THIS
 from loggos.bench import report, workspace
-from loggos.bench.against_releases import LAST_RELEASE, unpack
+from loggos.bench.against_releases import GOALS_RELEASE, unpack
 from loggos.bench.local_site import ALL, CPU, SERVICE, local_site
 
 SETTLE_S: Final = 10
@@ -55,9 +55,9 @@ def main() -> int:
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
     result = report.BenchReport("Each further idle application: one secured node")
-    runs: dict[str, list[dict[str, float]]] = {LAST_RELEASE: [], THIS: []}
+    runs: dict[str, list[dict[str, float]]] = {GOALS_RELEASE: [], THIS: []}
     with workspace.directory(given.data, result) as home:
-        sources = {LAST_RELEASE: unpack(LAST_RELEASE, home / "released"), THIS: unpack("HEAD", home / "this")}
+        sources = {GOALS_RELEASE: unpack(GOALS_RELEASE, home / "released"), THIS: unpack("HEAD", home / "this")}
         for number in range(given.rounds):
             for column in list(sources)[:: -1 if number % 2 else 1]:
                 runs[column].append(measure(sources[column], sources[column].with_name(f"site{number}"), given))
@@ -65,12 +65,12 @@ def main() -> int:
     def value(column: str, role: str = ALL) -> float:
         return median(run[role] for run in runs[column])
 
-    roles = sorted(runs[THIS][0], key=lambda role: -value(LAST_RELEASE, role))
+    roles = sorted(runs[THIS][0], key=lambda role: -value(GOALS_RELEASE, role))
     rows: list[tuple[str, ...]] = [(role, *(f"{value(column, role):.3f}" for column in runs)) for role in roles]
     result.tables.append(report.Table(CPU, ("", *runs), rows))
     result.facts["method"] = "each application has a route and a `ready` check, no code and no `disk` limit, and logs nothing"
-    result.facts["share of the release"] = f"{value(THIS) / value(LAST_RELEASE):.2f}; floor {FLOOR}, goal {GOAL}"
-    if value(THIS) > FLOOR * value(LAST_RELEASE):
+    result.facts["share of the release"] = f"{value(THIS) / value(GOALS_RELEASE):.2f}; floor {FLOOR}, goal {GOAL}"
+    if value(THIS) > FLOOR * value(GOALS_RELEASE):
         result.problems.append("the floor is missed")
     return report.conclude(result, given.record, parser.prog)
 

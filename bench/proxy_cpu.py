@@ -291,7 +291,7 @@ def main() -> int:
     add = parser.add_argument
     add("--rows", nargs="+", choices=ROWS, default=list(ROWS), help="[default: all]")
     add("--contenders", nargs="+", choices=CONTENDERS, default=CONTENDERS, help="[default: all]")
-    add("--against", default="a7fb2078", metavar="COMMIT", help="the contender `released` [default: %(default)s]")
+    add("--against", default="a4525bf9", metavar="COMMIT", help="the contender `released` [default: %(default)s]")
     add("--rounds", type=int, default=5, help="[default: %(default)s]")
     add("--seconds", type=float, default=0.5, help="for each row and contender in a round [default: %(default)s]")
     add("--streams", type=int, choices=(1, 2, 4, 8, 16, 32), default=4, help="of an HTTP/2 connection [default: %(default)s]")

@@ -29,8 +29,9 @@ OPENB = Path(__file__).resolve().parents[2] / "shared" / "data" / "openb"  # a t
 
 
 # The commits that users have, oldest first, with their feature levels.
-RELEASES = {"a63df9d": 3, "c2ea9b6": 4, "0ca8ef90": 5, "ea337513": 6, "a7fb2078": 7}
+RELEASES = {"a63df9d": 3, "c2ea9b6": 4, "0ca8ef90": 5, "ea337513": 6, "a7fb2078": 7, "a4525bf9": 8}
 RELEASED = next(iter(RELEASES))  # the oldest
+LAST_RELEASE = list(RELEASES)[-1]
 DESCRIPTORS_WANTED = 10_200  # of the test that opens ten thousand connections
 
 

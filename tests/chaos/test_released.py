@@ -19,7 +19,7 @@ from tests.chaos.releases import levels, released, run
 from tests.chaos.services import add_data_services, committed, consume, create_topic, file_system, produce, wait_brokers
 from tests.interop.cluster import Node, ProcessCluster
 from tests.jobs.test_on_clusters import WAITING
-from tests.skip_ledger import RELEASES, has_released_commit
+from tests.skip_ledger import LAST_RELEASE, RELEASES, has_released_commit
 from tests.waiting import wait_for
 
 pytestmark = [
@@ -32,7 +32,7 @@ pytestmark = [
 def releases_from(oldest_level: int, *arguments: object) -> list[Any]:
     """Return a case for each release from a feature level on, with `arguments` before the commit.
 
-    The cases from level 6 on are in the full tier. In CI, test_released_site.py and two rolling upgrades cover those releases.
+    The cases from level 6 on are in the full tier. In CI, the files that are named after their data cover those releases.
     """
     chosen = {commit: level for commit, level in RELEASES.items() if level >= oldest_level}
     return [pytest.param(*arguments, commit, marks=[pytest.mark.full] if level >= 6 else []) for commit, level in chosen.items()]
@@ -126,11 +126,8 @@ def test_what_the_last_release_wrote_opens_whole(tmp_path: Path, voters: int, co
             node.end()
 
 
-@pytest.mark.parametrize("commit", RELEASES)
-def test_a_cluster_of_the_last_release_is_upgraded_under_load_and_can_go_back_until_the_last_node(
-    tmp_path: Path, commit: str
-) -> None:
-    source = released(tmp_path / "released", commit)
+def test_a_cluster_of_the_last_release_is_upgraded_under_load_and_can_go_back_until_the_last_node(tmp_path: Path) -> None:
+    source = released(tmp_path / "released", LAST_RELEASE)
     cluster = ProcessCluster(tmp_path / "cluster")
     try:
         start_released(cluster, source, *cluster.nodes)
@@ -139,7 +136,7 @@ def test_a_cluster_of_the_last_release_is_upgraded_under_load_and_can_go_back_un
             run(cluster, 2, None, load)
             run(cluster, 1, source, load)  # a way back
             run(cluster, 1, None, load, is_killed=True)
-            assert levels(cluster) == {RELEASES[commit]}, "one of three is of the last release"
+            assert levels(cluster) == {RELEASES[LAST_RELEASE]}, "one of three is of the last release"
             run(cluster, 3, None, load)
             wait_for(lambda: levels(cluster) == {NEWEST_LEVEL}, "today's rules are in force")
         check(cluster.hosts, load)

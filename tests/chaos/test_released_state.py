@@ -26,7 +26,7 @@ from tests.migration.test_datadir import Files
 from tests.migration.test_move import running, servers
 from tests.migration.trees import dump
 from tests.reserved_ports import reserved_base
-from tests.skip_ledger import RELEASES, has_released_commit
+from tests.skip_ledger import LAST_RELEASE, RELEASES, has_released_commit
 from tests.waiting import wait_for
 
 pytestmark = [
@@ -188,15 +188,15 @@ def test_a_cluster_starts_from_imports_of_the_release(tmp_path, source, old_impo
 
 
 @contextmanager
-def released_fleet(folder, source, engine, nodes=3):
-    """Run nodes of a release with all services, and yield the cluster and its fleet."""
+def released_fleet(folder, source, engine, nodes=3, sections=""):
+    """Run nodes of a release with all services and further `sections`, and yield the cluster and its fleet."""
     with ExitStack() as runners, configured(folder, *[engine] * nodes) as cluster:
         add_data_services(cluster)
         described = []
         for node in cluster.nodes.values():
             proxy = node.port + ports.PROXY
             section = f"port = {node.port + ports.FLEET}\nproxy_port = {proxy}\nowner_pid = {os.getpid()}\ncpu = 4.0"
-            node.config.write_text(f"{node.config.read_text()}[fleet]\n{section}\n")
+            node.config.write_text(f"{node.config.read_text()}[fleet]\n{section}\n{sections}")
             described.append({"zookeeper": node.address, "fleet": "", "proxy": f"http://{HOST}:{proxy}"})
             runners.callback(shut_down_runner, f"{node.data}-fleet")
         start_released(cluster, source, *cluster.nodes)
@@ -238,6 +238,7 @@ def full_digests(cluster):
 
 
 @pytest.mark.parametrize("engine", ["paxos", pytest.param("raft", marks=pytest.mark.full)])
+@pytest.mark.parametrize("commit", [LAST_RELEASE])
 def test_services_keep_running_through_a_rolling_upgrade(tmp_path, commit, source, project, engine):
     """The runners and proxies stay those of the release throughout."""
     with released_fleet(tmp_path / "cluster", source, engine) as (cluster, fleet):

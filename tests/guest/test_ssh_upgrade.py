@@ -1,4 +1,4 @@
-"""Upgrades of machines that were installed by hand with 0.23.0, while visitors use their site."""
+"""Upgrades of machines that were installed by hand with 0.24.0, while visitors use their site."""
 
 import json
 import re
@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from loggos import __version__
+from loggos.node.feature_levels import NEWEST_LEVEL
 from tests.chaos.releases import require_history
 from tests.docs.procedures.pages import printed
 from tests.guest import steps
@@ -16,7 +17,7 @@ from tests.guest.image import ROOT, build_wheel
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(3_600)]
 
-RELEASE = "a7fb2078"
+RELEASE = "a4525bf9"
 # A text and the module to which it is appended.
 NO_PROXY = ("proxy/__init__.py", "import sys\nif 'proxy' in sys.argv:\n    sys.exit('the proxy is broken')")
 NO_INSTALLED_NODE = (
@@ -87,7 +88,7 @@ def test_visitors_notice_neither_a_broken_version_nor_the_upgrade(containers):
         output = laptop.run(f"{with_fault(laptop, NO_INSTALLED_NODE)} {upgrade}", code=1)
         assert "the node is broken" in output
         assert "failed on root@a, which went back to its former version. Upgraded: none. Not tried: root@b, root@c" in output
-        assert versions(machines) == ["0.23.0"] * 3
+        assert versions(machines) == ["0.24.0"] * 3
         assert pids(machines)[1:] == before[1:]
 
         interrupted = laptop.launch(upgrade)
@@ -101,7 +102,7 @@ def test_visitors_notice_neither_a_broken_version_nor_the_upgrade(containers):
     assert set(visitors.outcomes["/database"]) <= {200, 500}  # a transaction that is open during a hand-over fails
     assert visitors.interruptions() <= counter.timeline(first) - timeline
     visitors.check_nothing_is_lost(first)
-    first.until("grep 'feature level: level=8' /var/lib/loggos/node.log")
+    first.until(f"grep 'feature level: level={NEWEST_LEVEL}' /var/lib/loggos/node.log")
     assert built <= environments(first) and len(environments(first)) <= 2
     first.run("/opt/loggos/bin/python -c 'import s3fs, sqlparse'")
     assert len(first.run("ls -d /opt/loggos-versions/*/").split()) == 2

@@ -1,6 +1,6 @@
-"""What scripts rely on in each release: flags, exit codes, JSON keys and metric names.
+"""What scripts rely on in the last release: flags, exit codes, JSON keys and metric names.
 
-`python -m tests.release.interfaces` runs the code of every released commit, and writes what it observes into `recorded/`. Run it
+`python -m tests.release.interfaces` runs the code of that release, and writes what it observes into `interfaces.txt`. Run it
 after a release, and after a change to SCRIPTS.
 """
 
@@ -16,12 +16,13 @@ from pathlib import Path
 from tests.chaos.releases import released
 from tests.cli.kit import environment
 from tests.reserved_ports import reserved_base
-from tests.skip_ledger import RELEASES
+from tests.skip_ledger import LAST_RELEASE
 
 Interface = dict[str, list[str]]
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
+RECORD = HERE / "interfaces.txt"
 SCRIPTS = {
     "core": """
 up --json
@@ -138,14 +139,9 @@ def documented_metrics(page: str) -> list[str]:
 
 
 def promised() -> Interface:
-    """Return all that any release offered. Where releases differ in an exit code, the latest one counts."""
-    found: Interface = {}
-    for commit in RELEASES:
-        for line in (HERE / "recorded" / f"{commit}.txt").read_text("utf-8").splitlines():
-            subject, _, words = line.partition(" =")
-            earlier = [] if subject.startswith("exit code") else found.get(subject, [])
-            found[subject] = sorted({*earlier, *words.split()})
-    return found
+    """Return what the last release offered."""
+    lines = (line.partition(" =") for line in RECORD.read_text("utf-8").splitlines())
+    return {subject: words.split() for subject, _, words in lines}
 
 
 def broken(before: Interface, after: Interface) -> list[str]:
@@ -162,12 +158,11 @@ def record(commit: str, folder: Path) -> None:
         (folder / name).mkdir()
         found |= observe(source, script, folder / name)
     page = subprocess.run(["git", "show", f"{commit}:docs/reference/metrics.md"], cwd=ROOT, capture_output=True, encoding="utf-8")
-    found["documented metrics"] = documented_metrics(page.stdout)  # the first two releases lack the page
+    found["documented metrics"] = documented_metrics(page.stdout)
     lines = [" ".join([subject, "=", *words]) + "\n" for subject, words in sorted(found.items())]
-    (HERE / "recorded" / f"{commit}.txt").write_text("".join(lines), "utf-8")
+    RECORD.write_text("".join(lines), "utf-8")
 
 
 if __name__ == "__main__":
-    for release in sys.argv[1:] or RELEASES:
-        with tempfile.TemporaryDirectory() as scratch:
-            record(release, Path(scratch))
+    with tempfile.TemporaryDirectory() as scratch:
+        record(LAST_RELEASE, Path(scratch))

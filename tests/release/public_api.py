@@ -1,4 +1,4 @@
-"""Compares the public API with every released commit: `python -m tests.release.public_api`.
+"""Compares the public API with the last release: `python -m tests.release.public_api`.
 
 A release's API is what docs/reference/compatibility.md lists, what any `__all__` of that release lists, and all public members of
 the modules that its manual names.
@@ -19,20 +19,10 @@ from pathlib import Path
 import griffe
 
 from loggos.base.moved_modules import MOVED_MODULES
-from tests.skip_ledger import RELEASES, HistoryMissing, has_released_commit
+from tests.release.breaks import ADVICE, unlisted
+from tests.skip_ledger import LAST_RELEASE, HistoryMissing, has_released_commit
 
 ROOT = Path(__file__).resolve().parents[2]
-# Reported by griffe, though old calls work: `acquire(5)` still waits for 5 seconds, and `verdict` takes `load` by position.
-# The defaults of `hosts` are constants with the same text. `TITLE` is a heading in a report.
-COMPATIBLE = {
-    "loggos.planner.report.of_plan.GROWTH_TITLE: ATTRIBUTE_CHANGED_VALUE",
-    "loggos.client.cluster.connect(hosts): PARAMETER_CHANGED_DEFAULT",
-    "loggos.client.async_cluster.connect_async(hosts): PARAMETER_CHANGED_DEFAULT",
-    "loggos.client.distributed_lock.DistributedLock.__init__(hosts): PARAMETER_CHANGED_DEFAULT",
-    "loggos.balance.adapters.http.verdict(load): PARAMETER_CHANGED_KIND",
-    "loggos.client.recipes.lock.Lock.acquire(timeout): PARAMETER_MOVED",
-    "loggos.client.distributed_lock.DistributedLock.acquire(timeout): PARAMETER_MOVED",
-}
 # Decision records name these scripts as the source of a measurement. They are in bench/micro, and not in the wheel.
 DEVELOPER_SCRIPTS = "loggos.bench.micro"
 INTERNAL = ("loggos.balance.adapters.aiohttp.BalancedSession.send(",)  # as docs/reference/compatibility.md says
@@ -159,7 +149,7 @@ def breaking_changes(old: SourceTree, new: SourceTree, public: Mapping[str, list
             found.update(f"{after.path}({name}): PARAMETER_REMOVED" for name in _lost_keywords(before, after))
             before = _with_present_keywords(before, after)
             found.update(map(_describe, griffe.find_breaking_changes(_module_of(before), _module_of(after))))
-    return sorted(change for change in found - COMPATIBLE if not change.startswith(INTERNAL))
+    return sorted(change for change in found if not change.startswith(INTERNAL))
 
 
 def lost_paths(old: SourceTree, new: SourceTree, public: Mapping[str, list[str]]) -> list[str]:
@@ -239,16 +229,16 @@ def main() -> int:
         if not present.find(path)
     ]
     if has_released_commit():
-        for commit in RELEASES:
-            released = released_tree(commit)
-            for names in public, offered(released, released_manual(commit)):
-                faults += [f"{change} since {commit}" for change in breaking_changes(released, present, names)]
-                lost = lost_paths(released, present, names)
-                faults += [f"{path}: gone since {commit}; if it moved, add it to MOVED_MODULES" for path in lost]
+        released = released_tree(LAST_RELEASE)
+        for names in public, offered(released, released_manual(LAST_RELEASE)):
+            faults += unlisted(breaking_changes(released, present, names))
+            faults += unlisted([f"{path}: gone" for path in lost_paths(released, present, names)])
     else:
-        print("SKIPPED: the API was not compared with the releases, which are not in this checkout. Run `git fetch --unshallow`.")
+        print("SKIPPED: the API was not compared with the last release, which this checkout lacks. Run `git fetch --unshallow`.")
     for fault in dict.fromkeys(faults):
         print(fault)
+    if faults:
+        print(f"Compared with {LAST_RELEASE}: {ADVICE}")
     return 1 if faults else 0
 
 

@@ -1,7 +1,7 @@
 """Prints the routes of the Loggos on the import path as JSON: for each, its right and the defaults of its arguments.
 
-It reads the `Route(...)` entries of releases up to 0.23.0. Those of an agent exist only in running components, so it finds the
-entries in the source, and evaluates their names in their modules.
+From 0.24.0 on, a release declares each as an `Endpoint`. Earlier releases have `Route(...)` entries. Those of an agent exist only
+in running components, so it finds the entries in the source, and evaluates their names in their modules.
 """
 
 import ast
@@ -26,6 +26,19 @@ def defaults_of(arguments):
     return defaults
 
 
+def endpoints_in(package):
+    """Return the endpoints that a package declares."""
+    from loggos.protocols.api.endpoint import Endpoint
+
+    endpoints = []
+    for path in package.rglob("*.py"):
+        text = path.read_text("utf-8")
+        if "loggos.protocols.api.endpoint import" in text and "Endpoint(" in text:
+            module = import_module(".".join(path.relative_to(package.parent).with_suffix("").parts))
+            endpoints += [value for value in vars(module).values() if isinstance(value, Endpoint) and value not in endpoints]
+    return endpoints
+
+
 def routes_in(path, root):
     module = import_module(".".join(path.relative_to(root).with_suffix("").parts))
     for table in ast.walk(ast.parse(path.read_bytes())):
@@ -37,5 +50,11 @@ def routes_in(path, root):
 
 if __name__ == "__main__":
     package = Path(loggos.__file__).parent
-    paths = [path for path in package.rglob("*.py") if re.search(r"Route\((Fleet)?Right\.", path.read_text("utf-8"))]
-    print(json.dumps(dict(route for path in paths for route in routes_in(path, package.parent))))
+    if (package / "protocols/api/endpoint.py").exists():
+        routes = {
+            each.name: {"right": each.right.name, "defaults": defaults_of(each.arguments)} for each in endpoints_in(package)
+        }
+    else:
+        paths = [path for path in package.rglob("*.py") if re.search(r"Route\((Fleet)?Right\.", path.read_text("utf-8"))]
+        routes = dict(route for path in paths for route in routes_in(path, package.parent))
+    print(json.dumps(routes))

@@ -4,17 +4,15 @@ import json
 import subprocess
 import sys
 from functools import cache
-from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 import loggos
-from loggos.protocols.api.endpoint import Endpoint
 from tests.chaos.releases import released
 from tests.cli.kit import DEADLINE_S, environment
 from tests.release import released_routes
-from tests.release.released_routes import REQUIRED, defaults_of
+from tests.release.released_routes import REQUIRED, defaults_of, endpoints_in
 from tests.skip_ledger import RELEASES
 
 pytestmark = pytest.mark.slow
@@ -24,13 +22,7 @@ FIRST_API_LEVEL = 5
 
 @cache
 def declared():
-    package = Path(loggos.__file__).parent
-    endpoints = []
-    for path in package.rglob("*.py"):
-        text = path.read_text("utf-8")
-        if "loggos.protocols.api.endpoint import" in text and "Endpoint(" in text:
-            module = import_module(".".join(path.relative_to(package.parent).with_suffix("").parts))
-            endpoints += [value for value in vars(module).values() if isinstance(value, Endpoint) and value not in endpoints]
+    endpoints = endpoints_in(Path(loggos.__file__).parent)
     by_name = {endpoint.name: endpoint for endpoint in endpoints}
     assert len(by_name) == len(endpoints), "two declarations have the same name"
     return by_name

@@ -1,4 +1,4 @@
-"""Flags, exit codes, JSON keys and metric names are those that were recorded from the releases."""
+"""Flags, exit codes, JSON keys and metric names are those that were recorded from the last release, except for listed breaks."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from tools.manual import metrics_page
 
+from tests.release.breaks import ADVICE, BREAKS, unlisted
 from tests.release.interfaces import ROOT, SCRIPTS, broken, documented_metrics, observe, promised
 from tests.release.observer import flags, keys, root_command
 
@@ -14,7 +15,9 @@ from tests.release.observer import flags, keys, root_command
 def test_every_released_command_flag_and_documented_metric_exists() -> None:
     expected = {subject: words for subject, words in promised().items() if subject.startswith(("flags", "documented"))}
     present = flags(root_command()) | {"documented metrics": documented_metrics(metrics_page.render())}
-    assert broken(expected, present) == []
+    faults = broken(expected, present)
+    assert unlisted(faults) == [], ADVICE
+    assert [each for each in BREAKS if each.startswith(("flags", "documented")) and each not in faults] == [], "nothing breaks"
 
 
 @pytest.mark.process
@@ -24,7 +27,7 @@ def test_a_script_gets_the_released_exit_codes_keys_and_metrics(name: str, tmp_p
     recorded = promised()
     assert [line for line in lines if f"exit code of {line}" not in recorded] == [], "run python -m tests.release.interfaces"
     expected = {subject: words for subject, words in recorded.items() if subject.partition(" of ")[2] in lines}
-    assert broken(expected, observe(ROOT / "src", SCRIPTS[name], tmp_path)) == []
+    assert unlisted(broken(expected, observe(ROOT / "src", SCRIPTS[name], tmp_path))) == [], ADVICE
 
 
 def test_the_check_reports_losses_and_allows_additions() -> None:

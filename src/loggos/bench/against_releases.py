@@ -34,7 +34,8 @@ from loggos.bench.streams.load import KafkaLoad
 from loggos.bench.streams.peers import LoggosBrokers
 
 ROOT = Path(__file__).resolve().parents[3]
-LAST_RELEASE = "a7fb2078"
+LAST_RELEASE = "a4525bf9"
+GOALS_RELEASE = "a7fb2078"  # 0.23.0: the goals for idle cost and for the first run are shares of its figures
 SETTLE_S = 3.0  # a cluster registers its data processes and takes a first snapshot after it starts
 KILLS_PER_ROUND = 7  # one gap varies by a factor of three, depending on kernel and disk latency
 Metrics = dict[str, float]

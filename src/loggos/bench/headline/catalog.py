@@ -47,7 +47,7 @@ class Row:
     is_fault: bool = False  # a fault is not repeated to warm a system
 
 
-RELEASED: Final = "a7fb2078"  # the last release
+RELEASED: Final = "a4525bf9"  # the last release
 LOGGOS: Final = (
     Contender("Loggos", "releases", start_loggos),
     Contender(RELEASED, "releases", partial(start_loggos, commit=RELEASED)),

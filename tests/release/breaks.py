@@ -1,0 +1,16 @@
+"""What this release breaks on purpose. Empty the table after a release.
+
+Each key is a line that the check of the interfaces or of the Python API reports. Its value says what users gain. The changelog
+has the upgrade step.
+"""
+
+BREAKS = {
+    "flags of loggos backup create: lost --encrypt": "backups are encrypted by default",
+    "flags of loggos backup schedule set: lost --encrypt": "the same",
+}
+ADVICE = "if users gain from a break, list it in tests/release/breaks.py, and put its upgrade step into the changelog"
+
+
+def unlisted(faults: list[str]) -> list[str]:
+    """Return the faults that are not deliberate."""
+    return [fault for fault in faults if fault not in BREAKS]
