@@ -18,8 +18,9 @@ import pytest
 from loggos import __version__
 from loggos.backups.repository.repository import Repository
 from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.commands import FLEET
 from loggos.node.feature_levels import NEWEST_LEVEL
-from tests.backups.test_restored_fleet import running
+from tests.backups.test_repository import restored_state
 from tests.chaos.agreement import wait_agreed
 from tests.chaos.releases import levels, released, run
 from tests.chaos.services import wait_brokers
@@ -136,7 +137,7 @@ def test_visitors_and_backups_go_on_and_the_problems_name_what_is_unsafe(tmp_pat
         wait_for(lambda: {visit(proxy)[0] for proxy in fleet.proxies} == {200}, "all proxies route")
         page = visit(fleet.proxies[0])
         (replica,) = fleet.ready("shop.web")
-        spec = fleet.call("fleet.show", name="shop.web")["workload"]["spec"]
+        spec = fleet.call("fleet.show", name="shop.web")["spec"]
 
         with visiting(fleet.proxies) as outcomes:
             for number, node in cluster.nodes.items():
@@ -152,13 +153,13 @@ def test_visitors_and_backups_go_on_and_the_problems_name_what_is_unsafe(tmp_pat
         assert Repository(str(store)).manifest().release == __version__
         assert {visit(proxy, "a guess")[0] for proxy in fleet.proxies} == {401}
         assert [task["pid"] for task in fleet.ready("shop.web")] == [replica["pid"]]
-        assert fleet.call("fleet.show", name="shop.web")["workload"]["spec"] == spec
+        assert fleet.call("fleet.show", name="shop.web")["spec"] == spec
         wait_agreed(cluster)
     loggos("backup", "verify", str(store))
 
-    loggos("restore", str(store), "--backup", first_backup.name, f"--data={tmp_path / 'restored'}", "--nodes=1", "--rehearsal")
-    with running(tmp_path / "restored") as restored:
-        assert restored.call("fleet.show", name="shop.web")["workload"]["spec"] == spec
+    loggos("restore", str(store), "--backup", first_backup.name, f"--data={tmp_path / 'restored'}", "--nodes=1")
+    restored = restored_state(tmp_path / "restored/node1").machines[FLEET].revisions["shop.web", 1].spec
+    assert json.loads(msgspec.json.encode(restored)) == spec
 
 
 def test_the_settings_of_the_release_are_read_and_stored_again_without_a_change(tmp_path):
