@@ -116,7 +116,14 @@ class ReadBlock(DataRequest, frozen=True, tag="block"):
     size: Annotated[int, msgspec.Meta(gt=0, le=PIECE_BYTES)]
 
 
+class ReadExtents(msgspec.Struct, frozen=True, tag_field="read", tag="extents"):
+    """Asks for the bytes of block ranges that the change feed keeps, from whichever nodes have them. It needs no backup."""
+
+    extents: bytes
+
+
 AnyDataRequest = ReadCuts | ReadBatches | ReadBlock
+SourceRequest = AnyDataRequest | ReadExtents  # what a node's data process serves
 
 
 def state_chunks(piece: bytes) -> Iterator[bytes]:

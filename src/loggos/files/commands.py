@@ -20,6 +20,7 @@ from loggos.files.blocks.table_rows import AdminState
 from loggos.files.namespace.object_metadata import Headers, ObjectMetadata
 
 FLAT_KEYS_LEVEL: Final = 7  # the feature level from which the names of namespace/object_names.py are used
+FEED_LEVEL: Final = 9  # the feature level from which a slot of namespace/change_feed.py may be opened
 
 
 class ChangeOrigin(msgspec.Struct, frozen=True, gc=False):
@@ -52,6 +53,34 @@ class SetPublicPrefixes(Command, frozen=True, tag=3):
 
     epoch: int
     changes: tuple[tuple[str, bytes], ...]  # a bucket and its encoded prefixes, or b"" for none
+
+
+class OpenSlot(Command, frozen=True, tag=4):
+    """A log command that adds a reader to the change feed, which records all paths but those that match `excluded`."""
+
+    name: str
+    excluded: str
+
+
+class AdvanceSlot(Command, frozen=True, tag=5):
+    """A log command that records what the reader of the change feed that began after the entry `opened` has stored."""
+
+    name: str
+    opened: int
+    shipped: int
+    has_backup: bool
+
+
+class CloseSlot(Command, frozen=True, tag=6):
+    """A log command that removes a reader from the change feed."""
+
+    name: str
+
+
+class SettleRemovals(Command, frozen=True, tag=7):
+    """A log command that lets the change feed release the files that were removed up to a time."""
+
+    until_ms: int
 
 
 # --- changes that users request -------------------------------------------------------------------------------------------------
@@ -506,6 +535,12 @@ class SetStoreZone(Command, frozen=True, tag=54):
     """A log command that records the zone of the sending data node. It needs feature level 6."""
 
     zone: str
+
+
+class ReleaseFeed(Command, frozen=True, tag=55):
+    """A log command with which an erasure settles all removals. `closes_slots` also gives up the changes that are not shipped."""
+
+    closes_slots: bool
 
 
 class RelocateExtents(Command, frozen=True, tag=52):

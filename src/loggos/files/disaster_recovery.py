@@ -23,6 +23,7 @@ def recover_files(machine: FilesStateMachine, node: int, voters: Collection[int]
     when a later recovery includes them. Returns the number of blocks of which `node` has no replica.
     """
     machine.ids.table.put(LastId(floor.next_id(machine.ids.last)))
+    machine.feed.clear()  # The former cluster may have shipped other changes under the next numbers.
     stores = machine.blocks.stores
     for store in list(stores):
         if store.node not in voters and store.mode is AdminState.SERVICE:

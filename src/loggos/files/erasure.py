@@ -11,12 +11,13 @@ import asyncio
 import re
 from array import array
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from loggos.base.polling import poll_until
 from loggos.files.blocks import extents
 from loggos.files.blocks.table_rows import Block
-from loggos.files.commands import Delete
+from loggos.files.commands import Delete, ReleaseFeed
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import RECONCILE_INTERVAL_MS
@@ -29,6 +30,7 @@ from loggos.files.store import block_format
 from loggos.files.store.block_store import DIRECTORY
 
 WAIT_S: Final = 30.0  # for background work that takes a few seconds
+SHIPPING_S: Final = 90.0  # for the changes of files to reach the stores of the backups, which takes up to a minute
 BLOCKS_MAX: Final = 100_000  # that one node reports in one erasure
 PATHS_MAX: Final = 1_000  # copies in the trash that one erasure deletes
 SNAPSHOTS_NAMED_MAX: Final = 50
@@ -159,6 +161,7 @@ class FileEraser:
         names = paths.split(erased.path)
         if not problems and [each async for each in self._find("/", tree.root, _trash_pattern(names))]:
             problems.append("the trash changed during the erasure, and still has a copy")
+        await self._release_removals()
         pending = [directory.key for directory in tree.deleted]
         if not await poll_until(lambda: not pending or not len(tree.deleted), WAIT_S):
             problems.append("the files of deleted directories are still being freed")
@@ -166,6 +169,25 @@ class FileEraser:
         kept = paced(await self._deleted_in_snapshots())
         others = [each async for each in kept if not any(paths.is_within(each, named) for named in in_snapshots)]
         return Deletion(deleted, problems, in_snapshots, others, await self._find_copies(erased))
+
+    async def _release_removals(self) -> None:
+        """Have the change feed release the removed files that it keeps for a restore, and wait until it has."""
+        feed = self._machine.feed
+        last = feed.last
+        if feed.removals:
+            with suppress(FilesError):  # A later step finds that the blocks remain.
+                await self._files.sender.submit(ReleaseFeed(closes_slots=False))
+            await poll_until(lambda: not feed.keeps_removal(last), WAIT_S)
+
+    async def _release_feed(self) -> None:
+        """Wait until the change feed has released the blocks that it keeps. It gives up changes that are not shipped in time."""
+        feed = self._machine.feed
+        last = feed.last
+        await self._release_removals()
+        if not await poll_until(lambda: not feed.keeps_entry(last), SHIPPING_S):
+            with suppress(FilesError):
+                await self._files.sender.submit(ReleaseFeed(closes_slots=True))
+            await poll_until(lambda: not feed.keeps_entry(last), WAIT_S)
 
     async def _find_copies(self, erased: ErasedFiles) -> list[str]:
         """Name the files and uploads that are copies of the erased files. Paths are searched only if there are any."""
@@ -322,6 +344,8 @@ class FileEraser:
         for _ in range(REPACK_PASSES):
             async with self._files.repacking:
                 await evacuate(self._files, left)
+            if any(block in self._machine.blocks.all for block in left):
+                await self._release_feed()
             left = {block for block in left if block in self._machine.blocks.all}
             if not left:
                 return []

@@ -23,6 +23,8 @@ LISTING_ENTRIES: Final = 1_000  # per page, as in HDFS
 BLOCKS_LISTED_MAX: Final = 50  # of one file in a response of GETREPLICAS, which is a page of the console
 FSCK_LISTED_MAX: Final = 1_000  # missing blocks listed in one response
 DIFF_ENTRIES_MAX: Final = 1_000_000  # per snapshot diff, which is held in memory to detect renames
+FEED_ROWS_MAX: Final = 200_000  # unshipped changes, and as many unsettled removals. Each takes about 400 bytes of memory.
+FEED_LAG_MS_MAX: Final = 3_600_000  # A change that has waited this long is left to a backup, and releases its blocks.
 
 # --- objects ---
 KEY_BYTES_MAX: Final = 1_024  # as in S3

@@ -33,23 +33,30 @@ from loggos.base.events import (
     TaskEnded,
 )
 from loggos.base.ids import Index, Stamps
-from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
+from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
 from loggos.base.task_identity import task_ended_reason
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.commands import (
     FLAT_KEYS_LEVEL,
+    AdvanceSlot,
     ChangeBatch,
     ChangeHandlers,
     ChangeOrigin,
+    CloseSlot,
     JoinStore,
+    OpenSlot,
+    ReleaseFeed,
+    SetFull,
     SetPublicPrefixes,
+    SettleRemovals,
     SweepDeleted,
     UserChange,
 )
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.ids import ROOT, IdAllocator
 from loggos.files.namespace.attributes import AttributeOps
+from loggos.files.namespace.change_feed import ChangeFeed
 from loggos.files.namespace.directory_ops import DirectoryOps
 from loggos.files.namespace.expiry_ops import ExpiryOps
 from loggos.files.namespace.file_ops import FileOps, batching_key
@@ -134,8 +141,9 @@ class FilesStateMachine(TableStateMachine):
         self.objects = self.OBJECTS(blocks, tree, leases, snapshots, names, self.contents)
         self.multipart = self.MULTIPART(ids, tree, self.objects)
         self.expiry = self.EXPIRY(tree, leases, self.objects, self.multipart)
-        self.public = public = PublicPrefixes(tree)
-        self._change_handlers: ChangeHandlers = {JoinStore: self._join}
+        self.public = PublicPrefixes(tree)
+        self.feed = feed = ChangeFeed(tree, blocks, leases)
+        self._change_handlers: ChangeHandlers = {JoinStore: self._join, SetFull: self._set_full, ReleaseFeed: self._release_feed}
         for handlers in (
             blocks.handlers,
             leases.handlers,
@@ -154,8 +162,17 @@ class FilesStateMachine(TableStateMachine):
         any_change: Any = Union[tuple(self._change_handlers)]  # noqa: UP007  # built from runtime values
         self._decode_change = msgspec.msgpack.Decoder(any_change).decode
         namespace_tables = tree.directories, tree.leaves, tree.deleted, leases.all, snapshots.snapshottable, snapshots.all
-        tables = self.receipts, self.bound_locks, ids.table, blocks.stores, blocks.all, *namespace_tables
-        super().__init__(tables, {ChangeBatch: self._apply_batch, SweepDeleted: self._sweep, SetPublicPrefixes: public.apply})
+        tables = self.receipts, self.bound_locks, ids.table, blocks.stores, blocks.all, *namespace_tables, *feed.tables
+        commands: dict[type[Command], CommandHandler] = {
+            ChangeBatch: self._apply_batch,
+            SweepDeleted: self._sweep,
+            SetPublicPrefixes: self._set_public_prefixes,
+            OpenSlot: feed.open_slot,
+            AdvanceSlot: feed.advance_slot,
+            CloseSlot: feed.close_slot,
+            SettleRemovals: feed.settle_removals,
+        }
+        super().__init__(tables, commands)
 
     def _apply_batch(self, batch: ChangeBatch, index: Index, stamps: Stamps) -> int:
         """Apply a node's batch of file system changes, and store each result for that node to read.
@@ -170,6 +187,7 @@ class FilesStateMachine(TableStateMachine):
         origin = ChangeOrigin(batch.node, batch.epoch, now_ms, stamps.level)
         results: list[ChangeResult] = []
         rejected = 0
+        self.tree.recorder = self.feed.begin(stamps.wall_ms)
         for group_key, grouped in groupby(changes, batching_key):
             group = [*grouped]
             is_batchable = group_key and len(group) > 1
@@ -180,6 +198,7 @@ class FilesStateMachine(TableStateMachine):
                 result = self._apply_change(change, origin)
                 results.append(result)
                 rejected += not isinstance(result, int)
+        self.tree.recorder = None
         self.receipts.put(BatchReceipt(batch.node, batch.epoch, (batch.epoch, batch.serial), tuple(results)))
         return rejected
 
@@ -208,7 +227,27 @@ class FilesStateMachine(TableStateMachine):
             self.tree.directories.put(Directory(ROOT, ROOT, change.superuser, SUPERGROUP, 0o755, origin.now_ms))
         return 0
 
+    def _set_full(self, change: SetFull, origin: ChangeOrigin) -> int:
+        result = self.blocks.set_full(change, origin)
+        if change.is_full:
+            self.feed.close_all()
+        return result
+
+    def _release_feed(self, change: ReleaseFeed, origin: ChangeOrigin) -> int:
+        self.feed.settle(self.feed.last, origin.now_ms)
+        if change.closes_slots:
+            self.feed.close_all()
+        return 0
+
+    def _set_public_prefixes(self, command: SetPublicPrefixes, index: Index, stamps: Stamps) -> int:
+        self.tree.recorder = self.feed.begin(stamps.wall_ms)
+        try:
+            return self.public.apply(command, index, stamps)
+        finally:
+            self.tree.recorder = None
+
     def _sweep(self, command: SweepDeleted, index: Index, stamps: Stamps) -> int:
+        self.feed.sweep()
         self.tree.sweep()
         return len(self.tree.deleted)
 

@@ -19,7 +19,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from loggos.backups.capture.state_machine import BACKUPS, BACKUPS_LEVEL, BackupsStateMachine, BeginBackup, EndBackup
-from loggos.backups.messages import ADMIN, CHUNK_LENGTH, PIECE_BYTES, SOCKET, AnyDataRequest, Begun, FrameType
+from loggos.backups.messages import ADMIN, CHUNK_LENGTH, PIECE_BYTES, SOCKET, Begun, FrameType, SourceRequest
 from loggos.backups.offsite.drill_health import Protection, drill_problems, protections
 from loggos.backups.offsite.survey import all_losses, offsite_problems
 from loggos.backups.records.records import read_destinations
@@ -31,6 +31,8 @@ from loggos.base.ids import Index
 from loggos.base.interfaces import File
 from loggos.base.limits import REPLICA_FRAME_BYTES_MAX
 from loggos.base.state_machine import Command, CommandRejectedError
+from loggos.files.commands import FEED_LEVEL
+from loggos.files.state_machine import FILES
 from loggos.node.bulk_frames import BulkFrameReader
 from loggos.node.controller import Controller
 from loggos.node.feature_levels import level_not_active_error
@@ -85,6 +87,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
         self._context = context
         self.machine = BackupsStateMachine()
         self._streams_proposer: Proposer | None = None
+        self._files_proposer: Proposer | None = None
         self._starting: _StateCopy | None = None
         self._copies: dict[str, _StateCopy] = {}
 
@@ -138,6 +141,13 @@ class BackupsNodeService(NodeService, BaseLogListener):
         # Subscribed late, because it costs every batch time.
         self._streams_proposer = self._streams_proposer or Proposer(self._replica, STREAMS)
         await self._streams_proposer.propose(command)
+
+    async def change_feed(self, command: Command) -> int:
+        """Replicate a command of the files' change feed, and return its result. Raises the same errors as `Proposer.propose`."""
+        if self._replica.level < FEED_LEVEL:
+            raise level_not_active_error("shipping the changes of files", FEED_LEVEL, self._replica.level)
+        self._files_proposer = self._files_proposer or Proposer(self._replica, FILES)
+        return await self._files_proposer.propose(command)
 
     # --- the replicated state ---------------------------------------------------------------------------------------------------
 
@@ -276,7 +286,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
 
     # --- partitions and blocks --------------------------------------------------------------------------------------------------
 
-    async def read_data(self, request: AnyDataRequest) -> bytes:
+    async def read_data(self, request: SourceRequest) -> bytes:
         """Forward a backup client's request for partition or block data to this node's child process, and return its response.
 
         Raises NotReadyError if that process is down, does not respond, or cannot serve the request.

@@ -55,7 +55,7 @@ def cluster(tmp_path):
     return Cluster(str(tmp_path))
 
 
-@pytest.mark.parametrize("task", Task)
+@pytest.mark.parametrize("task", [Task.SHIP, Task.INTERIM])
 def test_either_task_finds_the_rival_and_leads_to_its_remedy(cluster, task):
     report = cluster.run(task)
     assert bool(report.error) == (task is Task.INTERIM), "only the interim backup fails"

@@ -9,6 +9,7 @@ from loggos.base.ids import Stamps
 from loggos.files.blocks import extents
 from loggos.files.commands import AllocateBlock, Caller, ChangeBatch, CommitBlock, CreateOptions, JoinStore
 from loggos.files.ids import ROOT, UPLOADS
+from loggos.files.namespace.change_feed import EntryKind, decode_file
 from loggos.files.namespace.inodes import File, QuotaUsage, prefix_of, usage
 from loggos.files.namespace.tree import InodeTree
 from loggos.files.state_machine import REGISTRATION, FilesStateMachine
@@ -57,7 +58,11 @@ class Joined(FilesStateMachine):
             assert all(each in tree.seek(folder, prefix_of(each)).leaf.entries for each in entries)
             parts = QuotaUsage(folders=1), *[usage(tree.inode_of(each)) for each in entries]
             assert usage(folder) == QuotaUsage(*map(sum, zip(*map(msgspec.structs.astuple, parts), strict=True)))
-        for node in [tree.inode_of(each) for leaf in tree.leaves for each in leaf.entries]:
+        for file in [decode_file(entry.inode) for entry in self.feed.entries if entry.kind is EntryKind.FILE]:
+            for block, _, size in extents.unpack(file.extents):
+                uses[block, file.replication] += size
+        removed = map(self.feed.inode_of, self.feed.removals)
+        for node in [*removed, *(tree.inode_of(each) for leaf in tree.leaves for each in leaf.entries)]:
             if isinstance(node, File):
                 assert node.length == extents.length(node.extents)
                 for block, _, size in extents.unpack(node.extents):

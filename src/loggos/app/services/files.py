@@ -39,8 +39,8 @@ class FilesNodeService(DataService):
         machine = cast(FilesStateMachine, self.machine)
         replica.subscribe(FILES, SnapshotTrigger(self.context.env.loop, machine, replica.snapshots.creator.request))
         deleted = machine.tree.deleted
-        sweep = lambda changed, cluster_ms: ([SweepDeleted()] if len(deleted) else [], None)
-        self._controller = Controller(self.context.env, replica, FILES, (deleted,), sweep)
+        sweep = lambda changed, cluster_ms: ([SweepDeleted()] if len(deleted) or machine.feed.has_garbage() else [], None)
+        self._controller = Controller(self.context.env, replica, FILES, (deleted, machine.feed.settings), sweep)
 
     async def stop(self) -> None:
         """Stop the leader's background task that frees the files of recursively deleted directories."""
@@ -95,7 +95,7 @@ class FilesNodeService(DataService):
 
         files, reconciler = cls.create_service(context)
         reconciler.is_held = context.backups.is_running
-        context.backups.blocks = files.block_store
+        context.backups.serve_files(files)
         context.erasure.files = FileEraser(files, reconciler.is_garbage)
         await files.block_store.open()
         listener = FilesListener(files, context.connections_max)

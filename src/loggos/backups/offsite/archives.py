@@ -23,9 +23,11 @@ from loggos.backups.offsite import status
 from loggos.backups.offsite.survey import DRILL_PREFIX, buckets_in
 from loggos.backups.partial_restore.files import BackedUpFiles
 from loggos.backups.partial_restore.source import BackupReader
+from loggos.backups.repository import file_tail
+from loggos.backups.repository.file_tail import StoredChanges
 from loggos.backups.repository.manifest import Manifest
 from loggos.backups.repository.repository import Repository
-from loggos.backups.repository.tail import TailFile, tail_files
+from loggos.backups.repository.tail import TailFile, is_interim, tail_files
 from loggos.backups.repository.verify_and_prune import Progress, Verifier, no_progress
 from loggos.backups.stores.store import StoreError, StoreUnavailableError
 from loggos.backups.stores.transfers import in_order
@@ -34,8 +36,10 @@ from loggos.databases.postgres.archive import Contents
 from loggos.databases.postgres.generation_record import GENERATION_ZNODE, founded_generation
 from loggos.databases.postgres.recovery_plan import RecoveryPlan, choose_generation, plan_recovery
 from loggos.databases.postgres.wal import key_of, wal_keys
+from loggos.files.namespace.change_feed import ChangeFeed
 from loggos.files.namespace.inodes import Directory, File
 from loggos.files.namespace.tree import InodeTree
+from loggos.files.state_machine import FilesStateMachine
 from loggos.fleet.managed.archive_status import FLUSHED_ZNODE
 from loggos.fleet.managed.names import ARCHIVE_PREFIX
 from loggos.fleet.managed.postgres.names import NAMESPACES, archive_bucket, namespace_of
@@ -237,12 +241,33 @@ def stored_archives(repository: Repository, manifest: Manifest, *, with_tail: bo
     return archives
 
 
+def _progresses(backup: BackupReader) -> list[status.Progress]:
+    """Return what a backup records for each schedule: the cluster's id, and how far the WAL had been shipped."""
+    rows = backup.load(SettingsStateMachine()).of(status.OFFSITE)
+    return [msgspec.json.decode(row.value, type=status.Progress) for row in rows]
+
+
+def stored_changes(repository: Repository, manifest: Manifest, feed: ChangeFeed) -> StoredChanges:
+    """Return the changes of files that follow a backup, whose change feed is `feed`. Raises BackupError."""
+    cluster_ids = {progress.cluster_id for progress in _progresses(BackupReader(repository, manifest))}
+    return StoredChanges(repository, manifest.name, feed.last, cluster_ids)
+
+
+def _file_problems(repository: Repository, manifest: Manifest, progress: Progress) -> list[str]:
+    """Read the changes of files that follow a backup. Raises BackupError if one is damaged."""
+    changes = stored_changes(repository, manifest, BackupReader(repository, manifest).load(FilesStateMachine()).feed)
+    for name in changes.segments:
+        for _ in changes.data(name, changes.read(name)):
+            progress("verifying the changes of files", 0, 0)
+    # While the first interim backup runs, changes are shipped that no backup leads to yet.
+    is_waiting = not changes.segments and not is_interim(manifest.name)
+    return ["some changes of files are missing"] if changes.has_gap and not is_waiting else []
+
+
 def read_archives(repository: Repository, manifest: Manifest, *, with_tail: bool) -> tuple[dict[str, StoredArchive], list[str]]:
     """Like `stored_archives`, but also return warnings about WAL in the store that belongs to none of them."""
     backup = BackupReader(repository, manifest)
-    # The backup's settings record, for each schedule, the cluster's id and how far the WAL had been shipped.
-    rows = backup.load(SettingsStateMachine()).of(status.OFFSITE)
-    progresses = [msgspec.json.decode(row.value, type=status.Progress) for row in rows]
+    progresses = _progresses(backup)
     files = _Files(backup)
     # The buckets with DRILL_PREFIX hold the temporary copies of running drills.
     buckets = [bucket for bucket in buckets_in(files.tree) if not bucket.startswith(DRILL_PREFIX)]
@@ -277,10 +302,14 @@ def read_archives(repository: Repository, manifest: Manifest, *, with_tail: bool
 def tail_problems(repository: Repository, progress: Progress = no_progress) -> list[str]:
     """Read what follows the newest backup, and return a line for each defect. Raises StoreError and PassphraseError."""
     regular = repository.existing_names()[-1]
-    if repository.all_names()[-1] == regular and not any(file.after >= regular for file in tail_files(repository)):
+    has_changes = bool(repository.sizes(file_tail.FOLDER))
+    has_wal = any(file.after >= regular for file in tail_files(repository))
+    if repository.all_names()[-1] == regular and not has_wal and not has_changes:
         return []
     try:
         manifest, problems = latest_backup(repository, progress)
+        if has_changes:
+            problems += _file_problems(repository, manifest, progress)
         for archive in stored_archives(repository, manifest).values():
             if not archive.following:
                 continue

@@ -28,9 +28,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from loggos.backups.offsite.endpoints import BACKUP_SURVEY, Source, Survey
+from loggos.backups.offsite.endpoints import BACKUP_SURVEY, FEED_CLOSE, FEED_SETTLE, Source, Survey
 from loggos.backups.offsite.job import Job, JobProcess, TaskReport
-from loggos.backups.offsite.status import OFFSITE, Progress, Shipped, Task, due_tasks, safe_ms
+from loggos.backups.offsite.status import OFFSITE, Progress, Shipped, Task, due_tasks, safe_ms, settled_ms
 from loggos.backups.records.schedule import HOUR_MS, SCHEDULE, STATUS, Access, Failure, Schedule, Status
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
@@ -41,13 +41,14 @@ logger = logging.getLogger("loggos.operations.offsite.duty")
 
 _TICK_S: Final = 3.0  # The time between two ticks. `context.scaled` divides such intervals by LOGGOS_MONITOR_SPEED.
 _TICK_S_MIN: Final = 0.5  # the tick while a task runs, and the shortest tick after scaling
-_IDLE_TICK_FACTOR: Final = 10  # Ticks are this many times longer while the cluster has no database.
+_IDLE_TICK_FACTOR: Final = 10  # Ticks are this many times longer while the cluster has no database, and no file waits.
 _CLAIM_S: Final = 30.0  # A claim expires if it is not renewed for this long.
 _CLAIM_S_MIN: Final = 10.0  # the shortest expiry after scaling
 _RENEW_S: Final = _CLAIM_S / 4  # the time between two renewals, so that a claim survives a few failed ones
 _RETRY_S: Final = 10.0  # before a failed task is repeated; it doubles with each further failure
-_DOUBLINGS_MAX: Final = {Task.SHIP: 2, Task.INTERIM: 5}  # so the longest delays are 40 s and 320 s
+_DOUBLINGS_MAX: Final = {Task.SHIP: 2, Task.FILES: 2, Task.INTERIM: 5}  # so the longest delays are 40 s and 320 s
 _SHIP_PATIENCE_S: Final = 300.0  # Shipping is ended if it makes no progress for this long.
+_SHIP_WAITING_S: Final = 3.0  # Shipping that takes longer may be waiting for large files, which FILES then ships at once.
 _SAMPLES_MAX: Final = 1_200  # for each database. That is an hour's worth if its position changes on every tick.
 _LSN_AGE_MS: Final = 2_000  # the age that a position may have when it is recorded, which Patroni does once a second
 _LEADER_LOCK_MS: Final = 1_000 * LEADER_TTL_S  # how long a primary keeps Patroni's leader lock without renewing it
@@ -68,7 +69,8 @@ def run(context: DutyContext) -> None:
             wait_s = context.scaled(_TICK_S)
             with suppress(*_NOT_DONE):  # There is no quorum, or another node was faster. The next tick tries again.
                 survey = _tick(context, workers, samples)
-                if not survey.sources:
+                has_waiting_files = survey.feed is not None and any(slot.behind_ms for slot in survey.feed.slots.values())
+                if not survey.sources and not has_waiting_files:
                     wait_s *= _IDLE_TICK_FACTOR
             is_busy = any(worker.processes for worker in workers.values())
             wait_s = _TICK_S_MIN if is_busy else max(wait_s, _TICK_S_MIN)
@@ -91,14 +93,28 @@ def _match_workers_to_schedules(context: DutyContext, workers: dict[str, _Worker
 
 def _tick(context: DutyContext, workers: dict[str, _Worker], samples: dict[int, dict[int, int]]) -> Survey:
     """Remove the progress of schedules that are gone, and let each worker act on a new survey. Return that survey."""
-    for name in {setting.name for setting in context.settings(OFFSITE)}.difference(workers):
-        context.remove(OFFSITE, name)
     now_ms = time.time_ns() // 1_000_000
     survey = context.admin.send(BACKUP_SURVEY(), timeout_s=CALL_TIMEOUT_S)
+    _tend_feed(context, list(workers.values()), survey, now_ms)  # first, because the duty ends with the last progress
+    for name in {setting.name for setting in context.settings(OFFSITE)}.difference(workers):
+        context.remove(OFFSITE, name)
     _add_samples(samples, survey, now_ms)
     for worker in workers.values():
         worker.tick(survey, now_ms)
     return survey
+
+
+def _tend_feed(context: DutyContext, workers: list[_Worker], survey: Survey, now_ms: int) -> None:
+    """Close the slots of schedules that are gone, and settle the removals of files that no restore needs to undo."""
+    if survey.feed is None:
+        return
+    for name in survey.feed.slots.keys() - {worker.slot for worker in workers}:
+        # This node may not have learned of a schedule yet, but then its slot is young.
+        if not workers or now_ms - survey.feed.slots[name].opened_ms > 1_000 * _CLAIM_S:
+            context.admin.send(FEED_CLOSE(name), timeout_s=CALL_TIMEOUT_S)
+    until_ms = settled_ms(survey, [worker.progress for worker in workers], now_ms)
+    if 0 < survey.feed.removed_ms <= until_ms and context.is_leader:
+        context.admin.send(FEED_SETTLE(until_ms), timeout_s=CALL_TIMEOUT_S)
 
 
 def last_valid_ms(source: Source, now_ms: int) -> int:
@@ -137,7 +153,7 @@ def merged(progress: Progress, task: Task, report: TaskReport) -> Progress:
     if report.has_checked_store:
         progress = replace(progress, rival=report.progress.rival)
     if task is Task.INTERIM and not report.error:
-        progress = replace(progress, files=report.progress.files)
+        progress = replace(progress, files=report.progress.files, settings=report.progress.settings)
     return progress
 
 
@@ -197,12 +213,18 @@ class _Worker:
         self._schedule = msgspec.convert(setting.value, Schedule)
         # The empty progress with which this cluster and this schedule begin.
         self._fresh = Progress(cluster_id=context.cluster_id, schedule_ms=self._schedule.created_ms)
+        self.slot = self._fresh.slot_name(self._schedule.location)
         self._stored = Progress()  # the latest value of the setting
         self._version = 0  # the version of that setting, for compare-and-set
         self._changed_s = time.monotonic()  # when this node last saw that setting change
         self._settled_s = self._changed_s  # the last time at which no task was waiting for a node
         self._postponed_s: dict[Task, float] = {}  # the earliest time at which this node starts each task again
         self._checks = StoreChecks(context.scaled(_CHECK_STORE_S))
+
+    @property
+    def progress(self) -> Progress:
+        """What the store has received."""
+        return self._read_progress()
 
     def serves(self, setting: Setting | None) -> bool:
         """Return whether `setting` still is this worker's schedule."""
@@ -244,8 +266,8 @@ class _Worker:
         # If that write has failed, nothing starts, and the next tick reads the same reports again.
         for task in ended:
             del self.processes[task]
-        if Task.SHIP in ended:
-            self._checks.end(ended[Task.SHIP])
+        for task in ended.keys() - {Task.INTERIM}:
+            self._checks.end(ended[task])
         for task in due:
             self.processes[task] = JobProcess(self._job(task))
 
@@ -263,10 +285,10 @@ class _Worker:
 
     def _ended_tasks(self) -> dict[Task, TaskReport]:
         """Return the report of each task that has ended. A task without progress for too long is stopped and reported."""
-        patience_s = {Task.SHIP: _SHIP_PATIENCE_S, Task.INTERIM: self._schedule.stall_ms / 1000}
         ended = {}
         for task, process in self.processes.items():
-            if report := process.report(patience_s[task]):
+            patience_s = self._schedule.stall_ms / 1000 if task is Task.INTERIM else _SHIP_PATIENCE_S
+            if report := process.report(patience_s):
                 ended[task] = report
         return ended
 
@@ -284,13 +306,18 @@ class _Worker:
             # The samples say nothing about the segment once the database has left that segment's timeline, as in a fail-over.
             if until_ms > shipped.safe_ms + _IDLE_RECORD_MS and not sources[name].has_left(shipped.segment):
                 databases[name] = replace(shipped, safe_ms=until_ms)
-        return replace(progress, databases=databases)
+        failures = dict(progress.failures)
+        if survey.slot(self.slot) is None:  # The interim backup that opens it again has the changes that could not be shipped.
+            failures.pop(Task.FILES, None)
+        return replace(progress, databases=databases, failures=failures)
 
     def _due(self, survey: Survey, progress: Progress, now_ms: int) -> list[Task]:
         """Return the tasks that this node should start now."""
         context = self._context
         now_s = time.monotonic()
         due = due_tasks(survey, progress, self._schedule.location, now_ms, context.scaled(HOUR_MS))
+        if Task.FILES not in due and Task.FILES not in progress.failures and self._do_commits_wait(survey, now_s):
+            due.append(Task.FILES)
         if Task.SHIP not in due and Task.SHIP not in progress.failures and self._checks.is_due(now_s):
             due.append(Task.SHIP)
         if not due:
@@ -301,6 +328,12 @@ class _Worker:
         if self._setting.error or not (self._could_use_store() or is_left_over):
             return []
         return [task for task in due if task not in self.processes and now_s >= self._postponed_s.get(task, 0)]
+
+    def _do_commits_wait(self, survey: Survey, now_s: float) -> bool:
+        """Return whether shipping may be waiting for changes of files that are too large for it to ship them itself."""
+        shipping = self.processes.get(Task.SHIP)
+        slot = survey.slot(self.slot)
+        return shipping is not None and now_s - shipping.started_s > _SHIP_WAITING_S and slot is not None and slot.waiting_ms > 0
 
     def _could_use_store(self) -> bool:
         """Return whether this node has passed the schedule's latest test of its access to the store."""
@@ -345,8 +378,8 @@ class _Worker:
             secrets=context.config.security.secrets,
         )
         # The trouble is read from the shared progress, because another node may have found it.
-        has_trouble = bool(self._stored.rival) or Task.SHIP in self._stored.failures
-        if task is not Task.SHIP or has_trouble:
+        has_trouble = bool(self._stored.rival) or task in self._stored.failures
+        if task is Task.INTERIM or has_trouble:
             # With its defaults, a job reads the repository's key again, and checks the store.
             return job
         return replace(job, key_id=self._checks.key_id, checks_store=self._checks.begin(time.monotonic()))

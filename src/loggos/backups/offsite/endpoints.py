@@ -8,12 +8,14 @@ position in the WAL. Patroni, which manages PostgreSQL's fail-over, records the 
 version of the cluster's protocol from which it is served.
 """
 
+from types import NoneType
 from typing import Final
 
 import msgspec
 
 from loggos.backups.capture.state_machine import BackupRow
 from loggos.base.durations import duration
+from loggos.files.namespace.change_feed import FeedEntry
 from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import Right
 
@@ -53,10 +55,33 @@ class Source(msgspec.Struct, frozen=True):
         return segment[:TIMELINE_DIGITS] < self.newest[:TIMELINE_DIGITS]
 
 
+class SlotSurvey(msgspec.Struct, frozen=True):
+    """How far a store has received the changes of files (files/namespace/change_feed.py)."""
+
+    shipped: int
+    has_backup: bool
+    opened_ms: int
+    waiting_ms: int  # the time of the oldest change that the store lacks, or 0
+
+    @property
+    def behind_ms(self) -> int:
+        """Since when the store has lacked something that it needs for a restore of the files, or 0."""
+        return self.waiting_ms if self.has_backup else self.opened_ms
+
+
+class FeedSurvey(msgspec.Struct, frozen=True):
+    """The number of the change feed's last entry, its slots by name, and the time of its oldest unsettled removal, or 0."""
+
+    last: int
+    slots: dict[str, SlotSurvey]
+    removed_ms: int = 0
+
+
 class Survey(msgspec.Struct, frozen=True):
     """The state of a cluster's databases, backups and files at one moment.
 
-    `files` is a checksum that changes with every write to the cluster's file system.
+    `files` is a checksum that changes with every write to the cluster's file system. `settings` is one that changes with the
+    workloads, secrets, users and grants. `feed` is None if the cluster has no files, or has not reached feature level 9.
     """
 
     sources: list[Source]
@@ -64,6 +89,18 @@ class Survey(msgspec.Struct, frozen=True):
     files: int = 0
     is_drilling: bool = False  # whether a drill, a trial recovery of a database, has its temporary copy in the cluster's files
     hosts: tuple[str, ...] = ()  # the nodes' addresses for ZooKeeper clients
+    feed: FeedSurvey | None = None
+    settings: int = 0
+    now_ms: int = 0
+
+    @property
+    def last_backup(self) -> str:
+        """The name of the last backup that has begun, or ""."""
+        return max((row.name for row in self.backups), default="")
+
+    def slot(self, name: str) -> SlotSurvey | None:
+        """Return a slot of the change feed, or None if it is not open."""
+        return self.feed.slots.get(name) if self.feed else None
 
     def complete_backups(self, location: str) -> list[BackupRow]:
         """Return the cluster's records of its complete backups at a location."""
@@ -92,5 +129,49 @@ class Loss(msgspec.Struct, frozen=True):
         return f"{duration(max(self.lost_ms, 1_000))} of commits" if self.lost_ms else "nothing"
 
 
+class SlotName(Arguments, frozen=True):
+    """The arguments that name a slot of the change feed."""
+
+    slot: str
+
+
+class Advance(Arguments, frozen=True):
+    """The arguments with which a store reports the last entry that it has, and that a backup followed the entry `opened`."""
+
+    slot: str
+    opened: int
+    shipped: int
+    has_backup: bool = False
+
+
+class Until(Arguments, frozen=True):
+    """The arguments that name a time."""
+
+    until_ms: int
+
+
+class Content(Arguments, frozen=True):
+    """The arguments that list block ranges."""
+
+    extents: bytes
+
+
+class FeedPage(msgspec.Struct, frozen=True):
+    """Consecutive entries of the change feed, with which a store has all changes up to `until_ms`."""
+
+    entries: list[FeedEntry]
+    opened: int  # of the slot
+    last: int  # of the whole feed
+    until_ms: int
+    after: str  # the last backup that has begun
+    consoles: list[str]  # the admin addresses of the nodes that serve data
+
+
+FEED_OPEN: Final = Endpoint("backup/feed/open", Right.ADMIN, SlotName, int, level=9)
+FEED_CLOSE: Final = Endpoint("backup/feed/close", Right.ADMIN, SlotName, NoneType, level=9)
+FEED_ADVANCE: Final = Endpoint("backup/feed/advance", Right.ADMIN, Advance, NoneType, level=9)
+FEED_SETTLE: Final = Endpoint("backup/feed/settle", Right.ADMIN, Until, NoneType, level=9)
+FEED_READ: Final = Endpoint("backup/feed/read", Right.ADMIN, SlotName, FeedPage, level=9)
+FEED_DATA: Final = Endpoint("backup/feed/data", Right.ADMIN, Content, bytes, level=9)
 BACKUP_SURVEY: Final = Endpoint("backup/survey", Right.ADMIN, Arguments, Survey, level=7)
 BACKUP_LOSSES: Final = Endpoint("backup/losses", Right.BACKUP, Arguments, list[Loss], level=7)

@@ -1,8 +1,8 @@
 """The input and the result of the child process that updates the store of a backup schedule between its backups.
 
-The child runs one of two tasks. It *ships* (copies) the databases' archived WAL to the store, or takes an *interim backup*, an
-extra backup for what WAL cannot restore. The node's background process, the monitor, starts a `JobProcess` with a `Job`, and
-polls it for a `TaskReport`.
+The child runs one task. It *ships* (copies) the databases' archived WAL or the changes of files to the store, or takes an
+*interim backup*, an extra backup for what those cannot restore. The node's background process, the monitor, starts a `JobProcess`
+with a `Job`, and polls it for a `TaskReport`.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ class JobProcess(BackupChild[TaskReport]):
 
     def __init__(self, job: Job) -> None:
         super().__init__("loggos.backups.offsite.steps", job.task, job, TaskReport)
+        self.started_s = time.monotonic()
 
     def report(self, patience_s: float) -> TaskReport | None:
         """Return how the task has ended, or None while it runs. End it if it has been silent for `patience_s`."""

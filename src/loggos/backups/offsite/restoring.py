@@ -1,4 +1,4 @@
-"""Adds the databases' latest WAL to a cluster that is being restored from a backup, before its first node starts.
+"""Adds the databases' latest WAL and the latest changes of files to a cluster that is being restored from a backup.
 
 An *archive* is the bucket in the cluster's file system with a PostgreSQL database's base backups and WAL. It has a folder for
 each *generation*, which begins when the database is created, recovered or upgraded. The *tail* is the WAL that was copied to the
@@ -11,35 +11,36 @@ node's data directory.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import cast
 
 from msgspec.structs import replace
 
 from loggos.backups.messages import BackupError
-from loggos.backups.offsite.archives import StoredArchive, read_archives
+from loggos.backups.offsite.archives import StoredArchive, read_archives, stored_changes
+from loggos.backups.offsite.file_replay import BlockWriter, FileReplay
+from loggos.backups.offsite.status import REMOVAL_MARGIN_MS
 from loggos.backups.offsite.survey import buckets_in
 from loggos.backups.repository.manifest import Manifest
 from loggos.backups.repository.repository import Repository
 from loggos.backups.repository.verify_and_prune import Progress
 from loggos.backups.stores.store import StoreError
 from loggos.databases.postgres.wal import key_of, segments_in
-from loggos.files.blocks import extents
-from loggos.files.blocks.table_rows import Block
 from loggos.files.commands import Caller
+from loggos.files.ids import ROOT
 from loggos.files.namespace.inodes import File
-from loggos.files.restore import write_block
 from loggos.files.state_machine import FilesStateMachine
-from loggos.files.store import block_format
 
 
 class TailRestore:
-    """Restores the tails of all databases.
+    """Restores the tails of all databases, and the changes of files.
 
-    After `add`, `until_ms` has the time up to which each database has its commits, and `warnings` says what is left out.
+    After `add`, `until_ms` has the time up to which each database has its commits, and `files_ms` that of the files. `put_back`
+    has the paths of the files that return although they had been removed. `warnings` says what is left out.
     """
 
     def __init__(self, repository: Repository, manifest: Manifest, progress: Progress, *, with_tail: bool) -> None:
         self.until_ms: dict[str, int] = {}
+        self.files_ms = manifest.wall_ms
+        self.put_back: list[str] = []
         self.warnings: list[str] = []
         self._repository = repository
         self._manifest = manifest
@@ -48,6 +49,25 @@ class TailRestore:
 
     def add(self, files: FilesStateMachine, directory: Path) -> None:
         """Put the tail into the restored namespace, and its blocks into a node's data `directory`. Raises StoreError."""
+        self._add_wal(files, directory)
+        if ROOT in files.tree.directories:
+            self._add_changes(files, directory)
+
+    def _add_changes(self, files: FilesStateMachine, directory: Path) -> None:
+        replay = FileReplay(files)
+        if self._with_tail:
+            changes = stored_changes(self._repository, self._manifest, files.feed)
+            on_progress = lambda: self._progress("restoring the changes of files", 0, 0)
+            if obstacle := replay.replay(changes, BlockWriter(files, directory), on_progress):
+                self.warnings.append(f"the latest changes of files are left out, so rows may lack their uploads: {obstacle}")
+            elif changes.is_behind:
+                self.warnings.append("the latest changes of files had not reached the store, so rows may lack their uploads")
+        self.files_ms = max(self.files_ms, replay.until_ms)
+        if self.until_ms:
+            self.put_back = replay.put_back(min(self.until_ms.values()) - REMOVAL_MARGIN_MS)
+        files.feed.clear()
+
+    def _add_wal(self, files: FilesStateMachine, directory: Path) -> None:
         try:
             if buckets_in(files.tree):
                 self._add(files, directory)
@@ -90,14 +110,8 @@ class TailRestore:
 
 def _add_file(files: FilesStateMachine, directory: Path, names: list[str], content: bytes, model: File) -> None:
     """Create a file with a block of its own, and the owner, permissions and time of `model`."""
-    # A block is checksummed in pieces of this size. The data are written as one complete (sealed) block.
-    piece = block_format.IoSizes().pack_piece
-    block = Block(files.ids.next(), piece, model.replication, (), len(content), is_sealed=True)
-    stored = block_format.encode(block.id, piece, 0, [content], lambda size: memoryview(bytearray(size)))
-    write_block(directory, block.id, [cast(bytes, stored)])
-    files.blocks.all.put(block)
-    # An extent maps the file's content to a range of a block, which here is the whole block.
-    extent = extents.pack(block.id, 0, len(content))
+    blocks = BlockWriter(files, directory)
+    extent = blocks.store([content])
     file = replace(model, id=files.ids.next(), length=len(content), extents=extent, xattrs=(), truncations=0)
     resolved = files.tree.resolve(names)  # Missing folders are created with the mode of the deepest folder that exists.
     mode = resolved.directories[-1].mode
@@ -106,6 +120,7 @@ def _add_file(files: FilesStateMachine, directory: Path, names: list[str], conte
     files.tree.put(with_parents, file)
     # Count the file as a user of its block.
     files.tree.share(file)
+    blocks.release()
 
 
 def _end_at_gap(files: FilesStateMachine, bucket: str, archive: StoredArchive, now_ms: int) -> None:

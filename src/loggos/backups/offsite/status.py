@@ -13,14 +13,15 @@ from it reaches the shipped WAL. A *prune* deletes old backups, and a *drill* is
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from loggos.backups.offsite.endpoints import BACKUP_LOSSES, Loss, Source, Survey
-from loggos.backups.records.schedule import HOUR_MS, Failure
+from loggos.backups.offsite.endpoints import BACKUP_LOSSES, Loss, SlotSurvey, Source, Survey
+from loggos.backups.records.schedule import HOUR_MS, Failure, row_name
+from loggos.base.durations import duration
 from loggos.databases.postgres.wal import covers
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem
@@ -36,15 +37,24 @@ OFFSITE: Final = "backup-offsite"
 OFFSITE_LEVEL: Final = 7
 # It is a problem if the store lacks this much of the commits while archived WAL waits, or if a task waits this long for a prune.
 STALL_MS: Final = 900_000
+# Commits wait for the changes of files that came before them, until the oldest of those has waited this long.
+COMMITS_PATIENCE_MS: Final = 75_000
+# An application may remove a file before it commits the removal of its row. This much time is allowed between the two.
+REMOVAL_MARGIN_MS: Final = 10_000
+FILES_STALL_MS: Final = 300_000  # It is a problem if a change of a file waits this long, even if no commit has passed it.
+_FILES_PER_INTERVAL: Final = 80  # Changes of files are collected for this part of an hour: 45 s, as PostgreSQL collects commits.
+_FILES_BATCH_ENTRIES: Final = 10_000  # This many are shipped at once, long before the feed is full.
+_SETTINGS_PER_INTERVAL: Final = 60  # Changed settings are backed up at most once in this part of an hour.
 
 Samples = Mapping[int, int]  # for each position (LSN) in a primary's WAL, the last time in ms at which the primary was there
 
 
 class Task(StrEnum):
-    """What one child process does. The two run side by side."""
+    """What one child process does. They run side by side."""
 
     SHIP = "ship"
     INTERIM = "interim"
+    FILES = "files"
 
 
 class Shipped(msgspec.Struct, frozen=True):
@@ -78,9 +88,14 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     running: tuple[Task, ...] = ()
     renewed_ms: int = 0  # when `node` last renewed its claim on those tasks
     files: int = 0  # the checksum `Survey.files` before the last interim backup. A different one means that files have changed.
+    settings: int = 0  # likewise for `Survey.settings`
     databases: dict[str, Shipped] = {}
     failures: dict[Task, Failure] = {}  # With a count of 0, the task has waited for a prune from `wall_ms` to `retry_ms`.
     rival: str = ""  # the newest backup in the store, if another cluster has taken it
+
+    def slot_name(self, location: str) -> str:
+        """Return the name of the schedule's slot in the change feed. A later schedule gets its own, as its store may differ."""
+        return f"{row_name(location)}:{self.schedule_ms}"
 
     def of(self, source: Source) -> Shipped | None:
         """Return how far a source has been shipped, or None if no backup is known to have its generation."""
@@ -119,8 +134,17 @@ def needs_backup(source: Source, shipped: Shipped | None) -> bool:
     return is_broken and may_be_repaired
 
 
+def _are_changes_due(survey: Survey, slot: SlotSurvey | None, now_ms: int, interval_ms: float) -> bool:
+    if survey.feed is None or slot is None or not slot.waiting_ms:
+        return False
+    has_waited = abs(now_ms - slot.waiting_ms) >= interval_ms / _FILES_PER_INTERVAL
+    return has_waited or survey.feed.last - slot.shipped >= _FILES_BATCH_ENTRIES
+
+
 def due_tasks(survey: Survey, progress: Progress, location: str, now_ms: int, interval_ms: float) -> list[Task]:
-    """Return the tasks that should run now. Changed files are backed up `interval_ms` after the last backup began."""
+    """Return the tasks that should run now. While files change, a backup is due `interval_ms` after the last one began."""
+    slot = survey.slot(progress.slot_name(location))
+    are_changes_due = _are_changes_due(survey, slot, now_ms, interval_ms)
     backups = survey.complete_backups(location)
     # Without a complete backup, there is nothing for WAL or an interim backup to follow.
     if not backups:
@@ -131,16 +155,30 @@ def due_tasks(survey: Survey, progress: Progress, location: str, now_ms: int, in
     # The absolute value, and the bound of an hour on a pause below, keep a clock that was set back from stopping the work.
     age_ms = abs(now_ms - max(row.began_wall_ms for row in backups))
     are_files_due = age_ms >= interval_ms and survey.files != progress.files
+    # Restored rows need the code that wrote them, and the secrets with which it did.
+    are_settings_due = age_ms >= interval_ms / _SETTINGS_PER_INTERVAL and survey.settings != progress.settings
+    is_feed_due = survey.feed is not None and (slot is None or not slot.has_backup)
     is_database_due = any(needs_backup(source, progress.of(source)) for source in survey.sources)
     has_wal = any(has_wal_to_ship(source, progress.of(source)) for source in survey.sources)
     is_unjudged = any(needs_judging(progress.of(source), survey.newest_backup(location)) for source in survey.sources)
     is_wanted = {
         Task.SHIP: has_wal or is_unjudged,
-        Task.INTERIM: is_database_due or are_files_due,
+        Task.INTERIM: is_database_due or are_files_due or are_settings_due or is_feed_due,
+        Task.FILES: are_changes_due,
     }
     # A task that has failed is repeated after a pause, even if nothing else calls for it.
     pausing = {task for task, failure in progress.failures.items() if now_ms < failure.retry_ms < now_ms + HOUR_MS}
     return [task for task in Task if (is_wanted[task] or task in progress.failures) and task not in pausing]
+
+
+def settled_ms(survey: Survey, progresses: Sequence[Progress], now_ms: int) -> int:
+    """Return the time up to which no restored row can refer to a file that was removed, since every store has the commits.
+
+    Removed files are kept for at most an hour, so that a database whose commits do not leave does not fill the disks.
+    """
+    shipments = [progress.of(source) for progress in progresses for source in survey.sources]
+    commits_ms = min((shipped.safe_ms if shipped else 0 for shipped in shipments), default=now_ms)
+    return max(commits_ms - REMOVAL_MARGIN_MS, now_ms - HOUR_MS)
 
 
 def losses(survey: Survey, progress: Progress, location: str, now_ms: int) -> Iterator[Loss]:
@@ -181,11 +219,26 @@ def _error(progress: Progress, shipped: Shipped | None) -> str:
     return ""
 
 
+def files_error(survey: Survey, progress: Progress, location: str, now_ms: int) -> str:
+    """Return why the store lacks changes of files that it should have, or ""."""
+    slot = survey.slot(progress.slot_name(location))
+    if error := _error(progress, shipped=None):
+        return error
+    if slot is None or not slot.behind_ms:
+        return ""
+    waited_ms = now_ms - slot.behind_ms
+    has_later_commits = any(shipped.safe_ms > slot.behind_ms for shipped in progress.databases.values())
+    if waited_ms > FILES_STALL_MS or (has_later_commits and waited_ms > COMMITS_PATIENCE_MS):
+        cause = f"changed files have waited for {duration(waited_ms)}, since they are written faster than the store takes them"
+        return f"{cause}. Commits do not wait for them, so restored rows could lack their uploads" if survey.sources else cause
+    return ""
+
+
 def problems(survey: Survey, progress: Progress, location: str, now_ms: int) -> Iterator[Problem]:
     """Yield the problem of a schedule whose store does not get what it should."""
     database_losses = list(losses(survey, progress, location, now_ms))
     errors = [loss.error for loss in database_losses if loss.error]
-    cause = errors[0] if errors else _error(progress, shipped=None)
+    cause = errors[0] if errors else files_error(survey, progress, location, now_ms)
     if not cause:
         return
     if at_risk := ", ".join(f"{loss.database}: {loss.text}" for loss in database_losses if loss.lost_ms != 0):

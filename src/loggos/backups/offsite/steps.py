@@ -19,6 +19,7 @@ import math
 import os
 import sys
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -33,7 +34,8 @@ from loggos.backups.capture.take_backup import take_backup
 from loggos.backups.child import describe_crash, end_with_monitor
 from loggos.backups.messages import BackupError
 from loggos.backups.offsite.archives import STAMP
-from loggos.backups.offsite.endpoints import BACKUP_SURVEY, Source, Survey
+from loggos.backups.offsite.endpoints import BACKUP_SURVEY, FEED_ADVANCE, FEED_OPEN, Source, Survey
+from loggos.backups.offsite.file_shipping import FileShipper
 from loggos.backups.offsite.job import Job, TaskReport
 from loggos.backups.offsite.status import Progress, Shipped, Task, has_wal_to_ship, needs_judging, safe_ms
 from loggos.backups.records.schedule import REASON_CHARS_MAX
@@ -84,6 +86,8 @@ class _Steps:
         self._report_progress()
         self._repository = Repository(job.access.url, options=job.access.options, passphrase=job.access.passphrase)
         self._survey = self._take_survey()
+        self._slot = job.progress.slot_name(job.schedule.location)
+        self._shipper = FileShipper(api, self._repository, self._slot, job.progress.cluster_id, self._report_progress_if_due)
         hosts = list(self._survey.hosts)
         profile = node_profile(SecretsDirectory(job.secrets), hosts, ()) if job.secrets else None
         # Without TLS, a node accepts a user's name only from loopback. No name is sent then, since everyone may read the
@@ -135,12 +139,25 @@ class _Steps:
 
         With a known `key_id` and without `checks_store`, the store gets only one request for each file.
         """
+        return self._checking_store(self._ship_databases)
+
+    def ship_files(self) -> TaskReport:
+        """Copy the further changes of files to the store."""
+        return self._checking_store(self._shipper.ship)
+
+    def _checking_store(self, work: Callable[[], None]) -> TaskReport:
         repository = self._repository
         if self._job.key_id is None:
             repository.prepare_to_write()
         else:
             repository.use_key(self._job.key_id)
         newest = self._newest_backup() if self._job.checks_store else ""
+        work()
+        if self._job.checks_store:
+            self._check_for_rival(newest)
+        return TaskReport(key_id=repository.key_id)
+
+    def _ship_databases(self) -> None:
         errors = []
         for source in self._survey.sources:
             # No backup has this generation yet, so its WAL has nothing to follow until an interim backup is taken.
@@ -157,9 +174,6 @@ class _Steps:
                 errors.append(f"cannot read the archive of {source.database}: {error}")
         if errors:
             raise BackupError(errors[0])
-        if self._job.checks_store:
-            self._check_for_rival(newest)
-        return TaskReport(key_id=repository.key_id)
 
     def _judged(self, source: Source, shipped: Shipped) -> Shipped:
         """Check that a recovery from the newest backup reaches the shipped WAL, and return `shipped` with the result.
@@ -181,9 +195,11 @@ class _Steps:
         sizes[key_of(shipped.segment)] = 0  # The replay starts there, even if the archive no longer has that segment.
         replayed = replay_path(sizes, shipped.segment, partial(self._read, source))
         names = [name for name in replayed if name != shipped.segment]
+        if names:
+            self._shipper.precede_commits()
         # Each file is stored under the name of the last backup that has begun. The survey is taken after the listing, so any
         # later backup contains all of these files itself.
-        last_backup = max(row.name for row in self._take_survey().backups)
+        last_backup = self._take_survey().last_backup
         samples = self._job.samples.get(source.folder, {})
 
         def upload(name: str) -> tuple[str, int]:
@@ -218,17 +234,21 @@ class _Steps:
         self._findings.rival = "" if is_own else newest
 
     def take_interim(self) -> Progress:
-        """Take an interim backup, and return a progress with the checksum of the cluster's files from before the backup began."""
+        """Take an interim backup, and return a progress with the cluster's checksums from before the backup began."""
         newest = self._newest_backup()
         self._forget_interim_backups(keep=newest)
         self._check_for_rival(newest)
         if self._findings.rival:
             raise BackupError(f"another cluster has taken the newest backup there, {newest}")
         tails = {source.database: self._start_of_tail(source) for source in self._survey.sources}
+        # The slot is opened first, so that each change of a file is in the backup, in the feed, or in both.
+        opened = self._api.send(FEED_OPEN(self._slot)) if self._survey.feed else None
         take_backup(BackupSession(self._api, is_interim=True), self._repository, self._report_progress_if_due)
         self._report_progress()
         self._findings.shipped |= tails
-        return Progress(files=self._survey.files)
+        if opened is not None:
+            self._api.send(FEED_ADVANCE(self._slot, opened, shipped=opened, has_backup=True))
+        return Progress(files=self._survey.files, settings=self._survey.settings)
 
     def _forget_interim_backups(self, keep: str) -> None:
         """Remove the cluster's records of ended interim backups, so that they do not displace others from its short history."""
@@ -257,7 +277,12 @@ def carry_out(job: Job, api: AdminClient) -> TaskReport:
     findings = _Findings()
     try:
         steps = _Steps(job, api, findings)
-        report = steps.ship() if job.task is Task.SHIP else TaskReport(steps.take_interim())
+        if job.task is Task.SHIP:
+            report = steps.ship()
+        elif job.task is Task.FILES:
+            report = steps.ship_files()
+        else:
+            report = TaskReport(steps.take_interim())
     except (LoggosError, OSError) as error:
         report = TaskReport(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
     except Exception as error:

@@ -23,20 +23,25 @@ from msgspec.structs import replace
 from loggos.backups.capture.state_machine import BACKUPS, BackupsStateMachine
 from loggos.backups.offsite import status
 from loggos.backups.offsite.endpoints import Loss, Source, Survey
+from loggos.backups.offsite.feed_status import survey_feed
 from loggos.backups.offsite.status import OFFSITE, Progress
 from loggos.backups.records.records import read_destinations
 from loggos.backups.records.schedule import row_name
 from loggos.coordination.commands import MACHINE_ID
 from loggos.databases.postgres.generation_record import GENERATION_ZNODE, founded_generation
 from loggos.databases.postgres.wal import SEGMENT_BYTES, segments_in
+from loggos.files.commands import FEED_LEVEL
 from loggos.files.ids import ROOT
-from loggos.files.namespace.inodes import Directory
+from loggos.files.namespace import paths
+from loggos.files.namespace.inodes import Directory, usage
 from loggos.files.state_machine import FILES, FilesStateMachine
+from loggos.fleet.machine.volume_copies import COPIES_FOLDER
 from loggos.fleet.managed.names import ARCHIVE_PREFIX
 from loggos.fleet.managed.postgres.names import namespace_of
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.state.commands import FLEET
 from loggos.operations.settings import SETTINGS, SettingsStateMachine
+from loggos.security.state_machine import USERS, UsersStateMachine
 
 if TYPE_CHECKING:
     from loggos.coordination.state_machine import CoordinationStateMachine
@@ -77,7 +82,23 @@ def take_survey(registry: StateMachineRegistry, now_ms: int) -> Survey:
     # The file system keeps a receipt for each node's latest batch of changes, so this checksum changes whenever the files do.
     changes = zlib.crc32(msgspec.json.encode(sorted((receipt.node, receipt.done) for receipt in files.receipts)))
     is_drilling = any(bucket.startswith(DRILL_PREFIX) for bucket in buckets)
-    return Survey(sources, backups, changes if files.tree.root.children else 0, is_drilling)
+    survey = Survey(sources, backups, changes if files.tree.root.children else 0, is_drilling, now_ms=now_ms)
+    if registry.stamps.level < FEED_LEVEL:  # Nodes of the earlier release would drop these fields from the progress.
+        return survey
+    return replace(survey, feed=survey_feed(files.feed), settings=_settings_checksum(registry, fleet, files.tree))
+
+
+def _settings_checksum(registry: StateMachineRegistry, fleet: FleetTables | None, tree: InodeTree) -> int:
+    """Return a checksum of what owners set, and only a backup saves: workloads, secrets, users, grants and access keys."""
+    users = cast(UsersStateMachine, registry.machines[USERS])
+    parts: list[object] = [*users.users, *users.grants, *(key.id for key in users.access_keys.table if not key.task)]
+    if fleet is not None:
+        lasting = [row for row in fleet.workloads if not fleet.spec_of(row).is_temporary]
+        parts += [(row.name, row.stable, row.is_stopped) for row in lasting]
+        parts += [(row.name, row.version, row.is_retired) for row in fleet.secrets if not row.is_temporary]
+        copies = tree.resolve(paths.split(COPIES_FOLDER)).node  # A volume's first copy does not wait for the schedule.
+        parts.append(usage(copies).files)
+    return zlib.crc32(msgspec.msgpack.encode(parts))
 
 
 def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner: Workload | None, now_ms: int) -> Source | None:
@@ -154,7 +175,7 @@ def _number(data: bytes, key: str) -> int:
     return 0
 
 
-def _progresses(registry: StateMachineRegistry) -> Iterator[tuple[Progress, str]]:
+def progresses(registry: StateMachineRegistry) -> Iterator[tuple[Progress, str]]:
     """Yield the progress and the location of each schedule."""
     for schedule in filter(None, (each.schedule for each in read_destinations(registry))):
         row = cast(SettingsStateMachine, registry.machines[SETTINGS]).rows.get((OFFSITE, row_name(schedule.location)))
@@ -180,12 +201,12 @@ def all_losses(registry: StateMachineRegistry, now_ms: int, *, has_leader: bool,
         is_recorded = position is None or 0 < position <= source.recorded_lsn
         sources.append(source if has_leader and is_recorded else replace(source, lsn=0))
     survey = replace(survey, sources=sources)
-    return [loss for progress, location in _progresses(registry) for loss in status.losses(survey, progress, location, now_ms)]
+    return [loss for progress, location in progresses(registry) for loss in status.losses(survey, progress, location, now_ms)]
 
 
 def offsite_problems(registry: StateMachineRegistry, now_ms: int) -> list[Problem]:
     """Return a problem, to be shown to operators, for each schedule whose store is falling behind."""
     problems: list[Problem] = []
-    for progress, location in _progresses(registry):
+    for progress, location in progresses(registry):
         problems += status.problems(take_survey(registry, now_ms), progress, location, now_ms)
     return problems

@@ -8,6 +8,7 @@ replaced/NAME          exists if a schedule has repeated that backup to repair d
 pruned/NAME            exists if a prune has deleted the backups before that one, which thus are not lost
 locks/KIND-TIME-ID     exists while a backup or a prune runs; it is empty, so that a prune works on a full disk
 wal/                   the WAL that follows the backups. tail.py describes it, and the interim backups
+files/                 the changes of files that follow the backups (file_tail.py)
 """
 
 from __future__ import annotations

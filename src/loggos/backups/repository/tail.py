@@ -1,10 +1,11 @@
 """The paths of the data that a repository receives between its regular backups, and which of them a prune deletes.
 
 A *repository* is the set of backups in one folder or bucket, and a *prune* deletes the old ones. A backup is a manifest that
-lists stored *objects*, and its name sorts by time. Between regular backups, two kinds of files are added:
+lists stored *objects*, and its name sorts by time. Between regular backups, three kinds of files are added:
 
     backups/TIME-eeeeeeee.json          an *interim* backup, which the cluster takes by itself (backups/offsite/)
     wal/CLUSTER/AFTER.FOLDER.NAME       a WAL segment or timeline history. These files are the *tail* of the backup AFTER.
+    files/CLUSTER/AFTER.*               the changes of the cluster's files, which file_tail.py describes
 
 An interim backup also has an empty file in replaced/, which marks backups that a prune does not count. An earlier release that
 does not know interim backups thus keeps their objects, and does not take them for regular backups.
@@ -100,5 +101,9 @@ def plan_trimming(repository: Repository, kept: Collection[str]) -> Trimming:
     for path, size in repository.sizes("wal").items():
         file = _parse(path)
         if file and file.after < min(kept):
+            outdated[path] = size
+    for path, size in repository.sizes("files").items():
+        # A dot before AFTER marks an unfinished write.
+        if path.rpartition("/")[2].removeprefix(".") < min(kept):
             outdated[path] = size
     return Trimming(needed, outdated)

@@ -54,7 +54,6 @@ class BlockManager:
             TrimReplicas: self.trim,
             MoveReplica: self.move,
             SetFilling: self.set_filling,
-            SetFull: self.set_full,
             SetMode: self.set_mode,
             SetStoreZone: self.set_zone,
         }

@@ -138,7 +138,9 @@ class FileOps:
         file = resolved.node
         if file is None:
             assert change.creation is not None
-            file = self.create(change.by, resolved, change.creation, b"", origin.now_ms)
+            resolved = self._names.make_parents(change.by, resolved, resolved.directories[-1].mode, None, origin.now_ms)
+            with self._tree.unrecorded():  # The change feed leaves placeholders out, and knows them by their leases.
+                file = self.create(change.by, resolved, change.creation, b"", origin.now_ms)
         return self._leases.grant(origin.node, file.id, change.path, resolved.node is None, change.by.token)
 
     def close(self, change: CompleteUpload, origin: ChangeOrigin) -> int:
@@ -151,6 +153,8 @@ class FileOps:
         else:
             self.create(change.by, resolved, change.creation, change.extents, origin.now_ms)
         self._leases.end(lease)
+        if lease.made_file and not size and self._tree.recorder is not None:  # Without its lease, it is an empty file.
+            self._tree.update(self._tree.resolve(resolved.names))
         return 0
 
     def lease(self, lease_id: int, path: str) -> WriteLease:

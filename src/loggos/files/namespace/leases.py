@@ -86,7 +86,8 @@ class LeaseManager:
         """End the lease of a failed upload. If the upload had created its file, delete that file, which is still empty."""
         self.end(lease)
         if lease.made_file:
-            self._tree.put(self._tree.resolve(paths.split(lease.path)), None, now_ms)
+            with self._tree.unrecorded():  # like its creation
+                self._tree.put(self._tree.resolve(paths.split(lease.path)), None, now_ms)
 
     def abandon_all(self, predicate: Callable[[WriteLease], bool], now_ms: int) -> None:
         """End every lease for which `predicate` returns true, and discard the unfinished uploads that held them."""

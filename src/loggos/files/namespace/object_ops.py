@@ -314,8 +314,9 @@ class ObjectOps:
         if isinstance(first.node, File):
             self._names.move(first, self._tree.resolve(object_names.displaced(first.names)), now_ms)
         made = self._names.make_parents(by, resolved, resolved.directories[-1].mode, None, now_ms)
-        for directory in made.directories[len(resolved.directories) :]:  # No snapshot shares these yet.
-            self._tree.directories.put(replace(directory, xattrs=(stored.implicit_mark(directory),)))
+        for depth in range(len(resolved.directories), len(made.directories)):  # No snapshot shares these yet.
+            directory = made.directories[depth]
+            self._tree.set_attributes(made.names[:depth], replace(directory, xattrs=(stored.implicit_mark(directory),)))
         return self._tree.resolve(resolved.names)
 
     def delete(self, change: DeleteObject, origin: ChangeOrigin) -> int:

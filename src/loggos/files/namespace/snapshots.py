@@ -126,6 +126,12 @@ class SnapshotManager:
                 reason = f"{snapshottable.path} is snapshottable and already has snapshots"
                 raise FilesError(ErrorKind.SNAPSHOT, f"The directory {path} cannot be deleted since {reason}")
 
+    def drop_within(self, path: str) -> None:
+        """Delete the snapshots of the directories at or below a path, without any check."""
+        for snapshottable in self._within(path):
+            for key in self.by_directory.of(snapshottable.folder):
+                self._tree.release(self._tree.directories[self.all.drop(key).key])
+
     def path_changed(self, old: str, new: str | None) -> None:
         """Update the stored paths of the snapshottable directories at or below `old`, after it was renamed to `new`.
 

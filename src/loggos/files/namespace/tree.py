@@ -15,8 +15,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from operator import attrgetter
-from typing import ClassVar, TypeVar
+from typing import ClassVar, Protocol, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -89,6 +90,16 @@ class ResolvedPath(msgspec.Struct, gc=False):
         return paths.join(self.names[:depth])
 
 
+class Recorder(Protocol):
+    """Is notified of each change of a path below the root, before the tree makes it."""
+
+    def record_put(self, path: str, old: Inode | None, new: Inode | None) -> None:
+        """Record that `new` replaces `old`. None stands for a free path."""
+
+    def record_move(self, source: str, target: str, node: Inode) -> None:
+        """Record that an inode moves to a free path."""
+
+
 def _spliced(items: tuple[Item, ...], start: int, end: int, *others: Item) -> tuple[Item, ...]:
     edited = [*items]
     edited[start:end] = others
@@ -119,6 +130,17 @@ class InodeTree:
         self.directories: Table[int, Directory] = Table(Directory, attrgetter("key"))
         self.leaves: Table[int, Leaf] = Table(Leaf, attrgetter("key"))
         self.deleted: Table[int, DeletedDirectory] = Table(DeletedDirectory, attrgetter("key"))
+        self.recorder: Recorder | None = None  # is set only while a command is applied
+
+    @contextmanager
+    def unrecorded(self) -> Iterator[None]:
+        """Hide the changes inside the block from the recorder."""
+        recorder = self.recorder
+        self.recorder = None
+        try:
+            yield
+        finally:
+            self.recorder = recorder
 
     # --- reading ---------------------------------------------------------------------------------------------------------------
 
@@ -209,6 +231,8 @@ class InodeTree:
         directories = resolved.directories
         cursor = resolved.cursor
         assert cursor is not None, resolved.names
+        if self.recorder is not None and directories[0].key == ROOT:
+            self.recorder.record_put(resolved.path, resolved.node, node)
         if resolved.is_shared:
             directories = self._unshare_path(resolved.names[:-1])
             cursor = self.seek(directories[-1], cursor.prefix)
@@ -223,10 +247,13 @@ class InodeTree:
 
     def move(self, source: ResolvedPath, target: ResolvedPath, now_ms: int) -> None:
         """Move the inode at `source` to the free path `target`, whose parent must exist."""
+        if self.recorder is not None and source.node is not None:
+            self.recorder.record_move(source.path, target.path, source.node)
         parent = source.directories[-1]
         if source.is_shared or parent is not target.directories[-1]:
-            self.put(source, None, now_ms)
-            self.put(self.resolve(target.names), source.node, now_ms)
+            with self.unrecorded():
+                self.put(source, None, now_ms)
+                self.put(self.resolve(target.names), source.node, now_ms)
             return
         # Within one directory no usage total changes, so the ancestors stay as they are.
         assert source.cursor is not None and target.cursor is not None, target.names
@@ -245,6 +272,8 @@ class InodeTree:
         length = 0
         space = 0
         for prefix, file in files:
+            if self.recorder is not None:
+                self.recorder.record_put(paths.join([*resolved.names[:-1], name_of(prefix)]), None, file)
             parent = self._set_entry(parent, self.seek(parent, prefix), file)
             count += 1
             length += file.length
@@ -269,7 +298,13 @@ class InodeTree:
         if isinstance(resolved.node, File):
             self.put(resolved, replace(resolved.node, **attributes))
         else:
-            self.directories.put(replace(self._unshare_path(resolved.names)[-1], **attributes))
+            self.set_attributes(resolved.names, replace(self._unshare_path(resolved.names)[-1], **attributes))
+
+    def set_attributes(self, names: Sequence[str], directory: Directory) -> None:
+        """Store a directory that no snapshot shares, with changed attributes. `names` are the components of its path."""
+        if self.recorder is not None:
+            self.recorder.record_put(paths.join(names), directory, directory)
+        self.directories.put(directory)
 
     def replace_entry(self, leaf: Leaf, prefix: bytes, file: File) -> None:
         """Replace a file's inode in a page of directory entries without copy-on-write, so that snapshots see the change too."""

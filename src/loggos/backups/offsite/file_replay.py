@@ -1,0 +1,170 @@
+"""Applies the changes of files that follow a backup to a cluster that is being restored, before its first node starts.
+
+The databases return to a time up to a minute before the last change. What was removed after that time is then put back, because
+restored rows may refer to it. A file that no row needs is the lesser harm.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Final, cast
+
+from msgspec.structs import replace
+
+from loggos.backups.messages import BackupError
+from loggos.backups.repository.file_tail import Segment, StoredChanges, data_order
+from loggos.backups.stores.store import StoreUnavailableError
+from loggos.files.blocks import extents
+from loggos.files.blocks.table_rows import Block
+from loggos.files.commands import Caller
+from loggos.files.namespace import paths, traversal
+from loggos.files.namespace.change_feed import EntryKind, FeedEntry, decode_directory, decode_file, without_contents
+from loggos.files.namespace.inodes import Directory, File, Inode
+from loggos.files.namespace.tree import ResolvedPath
+from loggos.files.restore import write_block
+from loggos.files.state_machine import FilesStateMachine
+from loggos.files.store import block_format
+
+_BLOCK_BYTES: Final = 64 << 20  # A block is assembled in memory. With the limit on extents, this allows files of 1 TiB.
+_REPLAYING: Final = -1  # takes the place of a lease, and keeps a block until the files that use it exist
+# the attributes of a directory that an entry sets; the others describe its contents
+_ATTRIBUTES: Final = ("owner", "group", "mode", "modified_ms", "accessed_ms", "acl", "xattrs", "name_quota", "space_quota")
+
+
+class BlockWriter:
+    """Writes data into fresh blocks in a node's data `directory`. They are dropped at `release`, unless a file uses them."""
+
+    def __init__(self, files: FilesStateMachine, directory: Path) -> None:
+        self._files = files
+        self._directory = directory
+        self._held: list[int] = []
+
+    def store(self, data: Iterable[bytes]) -> bytes:
+        """Write the buffers `data`, and return their extents."""
+        content = b""
+        buffers: list[bytes] = []
+        for buffer in data:
+            buffers.append(buffer)
+            if sum(map(len, buffers)) >= _BLOCK_BYTES:
+                content += self._write(buffers)
+                buffers = []
+        return content + self._write(buffers) if any(buffers) else content
+
+    def _write(self, buffers: Sequence[bytes]) -> bytes:
+        piece = block_format.IoSizes().pack_piece
+        size = sum(map(len, buffers))
+        block = Block(self._files.ids.next(), piece, asked=1, holders=(), length=size, is_sealed=True, lease=_REPLAYING)
+        stored = block_format.encode(block.id, piece, 0, buffers, lambda size: memoryview(bytearray(size)))
+        write_block(self._directory, block.id, [cast(bytes, stored)])
+        self._files.blocks.all.put(block)
+        self._held.append(block.id)
+        return extents.pack(block.id, 0, size)
+
+    def release(self) -> None:
+        """Let the files alone keep the blocks that were written so far. The node deletes the others when it starts."""
+        while self._held:
+            self._files.blocks.lease_ended(self._held.pop())
+
+
+class FileReplay:
+    """Changes a restored namespace. `until_ms` is the time up to which the entries so far have all changes, or 0."""
+
+    def __init__(self, files: FilesStateMachine) -> None:
+        self.until_ms = 0
+        self._files = files
+        self._tree = files.tree
+        self._last = files.feed.last
+
+    def replay(self, changes: StoredChanges, blocks: BlockWriter, on_progress: Callable[[], None]) -> str:
+        """Apply the stored segments, and return why not all of the store's changes could be applied, or ""."""
+        for name in changes.segments:
+            on_progress()
+            try:
+                segment = changes.read(name)
+                self.apply(segment, blocks.store(changes.data(name, segment)))
+            except StoreUnavailableError:
+                raise
+            except BackupError as error:  # The changes before the damage are worth restoring.
+                return str(error)
+            finally:
+                blocks.release()
+        return "the next changes are missing" if changes.has_gap else ""
+
+    def apply(self, segment: Segment, content: bytes) -> None:
+        """Apply those entries of a segment that the namespace lacks. `content` has the extents of the segment's data."""
+        added = {}
+        start = 0
+        for entry in data_order(segment.entries):
+            end = start + extents.length(entry.extents)
+            added[entry.number] = extents.subrange(content, start, end)
+            start = end
+        for entry in segment.entries:
+            if entry.number > self._last:
+                self._apply(entry, added.get(entry.number, b""))
+                self._last = entry.number
+        self.until_ms = segment.until_ms
+
+    def _apply(self, entry: FeedEntry, added: bytes) -> None:
+        if entry.kind is EntryKind.SETTLE:
+            self._files.feed.settle(entry.settled, entry.wall_ms)
+            return
+        resolved = self._tree.resolve(paths.split(entry.path))
+        if entry.kind is EntryKind.FILE:
+            kept = extents.subrange(resolved.node.extents, 0, entry.kept) if isinstance(resolved.node, File) else b""
+            file = replace(decode_file(entry.inode), extents=extents.coalesce(kept + added))
+            self._put(resolved, file, entry.wall_ms)
+        elif entry.kind is EntryKind.DIRECTORY:
+            self._put(resolved, decode_directory(entry.inode), entry.wall_ms)
+        else:
+            self._leave(resolved, entry)
+
+    def _leave(self, source: ResolvedPath, entry: FeedEntry) -> None:
+        """Remove or move an inode."""
+        assert source.node is not None
+        self._files.feed.keep(entry.number, entry.path, source.node, entry.wall_ms)
+        if isinstance(source.node, Directory):
+            self._files.snapshots.drop_within(entry.path)  # The original had deleted them, or it could not have made this change.
+        if entry.kind is EntryKind.REMOVE:
+            self._files.names.remove(source, entry.wall_ms)
+        else:
+            self._files.names.move(source, self._tree.resolve(paths.split(entry.target)), entry.wall_ms)
+
+    def _put(self, resolved: ResolvedPath, node: Inode, now_ms: int) -> None:
+        """Store a file, or the attributes of a directory."""
+        old = resolved.node
+        if isinstance(node, Directory) and old is not None:
+            self._tree.update(resolved, **{name: getattr(node, name) for name in _ATTRIBUTES})
+            return
+        if isinstance(node, Directory):
+            node = replace(node, key=self._files.ids.next())
+            self._tree.directories.put(node)
+        is_created = old is None or old.id != node.id
+        self._tree.put(resolved, node, now_ms if is_created else None)
+        if isinstance(node, File):
+            self._tree.share(node)
+        if old is not None:
+            self._tree.release(old)
+
+    def put_back(self, since_ms: float) -> list[str]:
+        """Put the files that were removed after a time back at their paths, where those are free. Return these paths."""
+        feed = self._files.feed
+        first = feed.first_unsettled()
+        restored = []
+        for removal in list(feed.removals):
+            if first is not None and removal.number >= first.number and removal.wall_ms > since_ms:
+                for path, node in list(traversal.descendants(self._tree, removal.path, feed.inode_of(removal))):
+                    if self._put_if_free(path, node, removal.wall_ms) and isinstance(node, File):
+                        restored.append(path)
+        return restored
+
+    def _put_if_free(self, path: str, node: Inode, now_ms: int) -> bool:
+        resolved = self._tree.resolve(paths.split(path))
+        if resolved.node is not None or resolved.has_file_ancestor:
+            return False
+        parent = resolved.directories[-1]
+        resolved = self._files.names.make_parents(Caller(node.owner, is_super=True), resolved, parent.mode, None, now_ms)
+        number = self._files.ids.next()  # After a move, the inode still has its id at the other path.
+        copy = replace(node, id=number) if isinstance(node, File) else without_contents(replace(node, id=number))
+        self._put(resolved, copy, now_ms)
+        return True
