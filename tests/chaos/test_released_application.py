@@ -83,7 +83,7 @@ def test_an_application_gets_releases_during_a_rolling_upgrade_and_all_features_
         while cluster.leader() == 3:  # the old node must follow a controller of this release
             run(cluster, 3, source, [])
         shop.release("third")
-        shop.cli("fleet revert shop")
+        shop.cli("fleet revert shop --old-secrets --old-access")  # which the old node's agent can serve too
         shop.await_word("second")
         shop.cli("fleet scale shop.web 3")
         shop.cli("fleet stop shop.nightly")

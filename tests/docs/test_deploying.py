@@ -79,10 +79,11 @@ def deploy_by_hand(reader):
     assert staging["AWS_STORAGE_BUCKET_NAME"] == "shop-uploads-staging"
 
     reader.run("rm app.py build.py migrate.py")
-    assert re.search("the build of shop-staging got .*ALLOWED_HOSTS", reader.follow())
+    assert re.search("shop builds the code of shop-staging again, .*ALLOWED_HOSTS", reader.follow())
     reader.run("git checkout -q .")
     production = reader.visit("shop.example.org")
-    assert {name for name in staging if production[name] == staging[name]} == {"build", "LOGGOS_COMMIT"}
+    assert {name for name in staging if production[name] == staging[name]} == {"LOGGOS_COMMIT"}
+    assert production["build"].startswith("shop.example.org ")
     assert production["rows"] == ["shop.example.org"] and "shop.newsletter" in reader.run("loggos fleet ls")
 
     listed = reader.follow()
@@ -101,7 +102,7 @@ def deploy_from_ci(reader, before):
     reader.run(f"echo '# changed' >> app.py; {COMMIT} Second")
     reader.job("ci", steps()["Release"])
     after = reader.visit("shop.example.org")
-    assert after["build"] == reader.visit("staging.example.org")["build"] != before["build"]
+    assert after["build"] != before["build"] and after["build"].startswith("shop.example.org ")
     assert after["LOGGOS_COMMIT"] == reader.run("git rev-parse HEAD").strip()
     assert "promote shop-staging release 2" in reader.run("loggos fleet releases shop")
     for command in "apply", "apply --env staging --preview a", "promote staging", "destroy shop --confirm shop":

@@ -44,7 +44,8 @@ def test_a_service_is_reverted_scaled_and_stopped(live, tab):
     expect(page).to_contain_text("variable KEY")
     assert "confidential" not in page.inner_html()
     assert tab.act("revert", command="loggos fleet revert web 1") == "done"
-    assert status(live, "web")["revision"] == 1
+    spec = live.call("fleet.show", name="web")["spec"]
+    assert "sleep 900" in " ".join(spec["command"]) and spec["environment"] == [["KEY", "confidential901"]]
     assert tab.act("scale", replicas=2, command="loggos fleet scale web 2") == "done"
     assert status(live, "web")["wanted"] == 2
     expect(tab.visit("/services/show", name="web")).to_contain_text("2 of 2")
@@ -151,7 +152,7 @@ def test_a_viewer_sees_only_some_workloads_and_changes_none(live, tab_of, tmp_pa
 def test_the_equivalent_commands_work(live):
     live.apply(service("chore", "true", kind=Kind.TASK, cron="0 3 1 1 *"))
     deploy_twice(live, "app")
-    for action in (Revert(name="app", revision=1), Scale(name="app", replicas=0), StartRun(name="chore")):
+    for action in (Revert(name="app", revision=1, old_access=True), Scale(name="app", replicas=0), StartRun(name="chore")):
         live.cli(*action.command())
     assert [status(live, "app")[key] for key in ("revision", "wanted")] == [1, 0]
     assert "removed" in live.cli(*Stop(name="app", remove=True).command()).stdout

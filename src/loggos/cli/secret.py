@@ -35,6 +35,7 @@ from loggos.fleet.api.endpoints.secrets import (
 )
 from loggos.fleet.fleet_file.application import DERIVED_CHARS_MAX, parse_application_name
 from loggos.fleet.removal.views import Inventory, Item
+from loggos.fleet.rules.outdated_secrets import Outdated, describe_outdated
 from loggos.fleet.rules.secret_variables import as_variable, is_variable
 from loggos.fleet.state.applications import prefix_of
 from loggos.security.sealing import VALUE_BYTES_MAX, Protection
@@ -212,10 +213,13 @@ def ls(app: AppOption = "", cluster: ClusterOption = DEFAULT_CHOICE, as_json: Js
     with fleet_client(cluster) as api:
         listing = api.send(SECRET_LIST())
     listing["secrets"] = [each for each in listing["secrets"] if each["name"].startswith(prefix_of(app))]
+    listing["outdated"] = [each for each in listing.get("outdated", ()) if each["secret"].startswith(prefix_of(app))]
     if as_json:
         print(json.dumps(listing))
         return
     show("secrets", ("name", "version", "set", "by", "protection", "used by"), [_row(each, app) for each in listing["secrets"]])
+    if outdated := [Outdated(**each) for each in listing["outdated"]]:
+        print("", text.wrapped(f"{describe_outdated(outdated, app)} See `loggos fleet why {outdated[0].workload}`."), sep="\n")
     if any(each["protection"] == Protection.KEY_MISSING for each in listing["secrets"]):
         warn("no task can start with a secret whose key is missing: set it again with `loggos secret set`")
 

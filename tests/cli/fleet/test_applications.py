@@ -55,7 +55,8 @@ def test_from_the_first_secret_to_the_removal(loggos, tmp_path):
 
     assert "release 2 is done" in imported("WORD=other\nMORE=1")
     await_word("other")
-    assert "migration" in loggos("fleet", "revert", "diary").err
+    assert "add --old-secrets" in loggos("fleet", "revert", "diary", code=1).text
+    assert "migration" in loggos("fleet", "revert", "diary", "--old-secrets").err
     await_word("sesame")
 
     failed = apply(release="echo no such column; exit 3", code=1).text

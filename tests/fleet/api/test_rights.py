@@ -214,7 +214,7 @@ def test_tasks_get_at_most_the_roles_of_the_user_who_starts_them(secured):
         refusal(api, "fleet.start", name="roles-job")
         refusal(api, "fleet.scale", name="roles-api", replicas=1)
         api.call("fleet.apply", specs=[service("roles-api", "true", count=0, roles=("clerks",))])
-        assert "role auditors" in refusal(api, "fleet.revert", name="roles-api")
+        assert "role auditors" in refusal(api, "fleet.revert", name="roles-api", access="old")
 
 
 def test_a_revoked_grant_ends_on_an_open_connection_and_all_is_audited(secured):

@@ -109,7 +109,7 @@ def test_other_nodes_a_revert_and_a_restore_need_neither_a_build_nor_the_index(t
 
             said = shop.apply(broken="", code=1)
             assert "exited with code 3: no such template" in said and "| building for two" in said and len(shop.builds()) == 3
-            fleet.cli("fleet", "revert", "shop", "1")
+            fleet.cli("fleet", "revert", "shop", "1", "--old-secrets")
             assert shop.served() == first
             artifacts = [{one["kind"]: one["sha256"] for one in each["artifacts"]} for each in shop.releases()]
             assert artifacts[0] == artifacts[1] == artifacts[4] != artifacts[2]

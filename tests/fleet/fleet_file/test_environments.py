@@ -23,7 +23,7 @@ bucket_url = "https://shop.example.org"
 [defaults.env]
 HOSTS = "shop.example.org,.shop.example.org,https://api.example.org:8443/x"
 OTHERS = "ann@shop.example.org my.shop.example.org myshop.example.org shop.example.org.uk"
-MEDIA = "https://shop.example.org/uploads/ s3://uploads /uploads s3://uploads-old"
+MEDIA = "https://shop.example.org/uploads/ s3://uploads /uploads s3://uploads-${YEAR}"
 S3_BUCKET = "uploads"
 FOLDER = "uploads"
 [postgres.db]
@@ -79,7 +79,7 @@ def test_the_host_and_the_bucket_are_replaced_wherever_they_are_inherited():
     assert (web.bucket, web.bucket_url) == ("uploads-staging", "https://staging.example.org")
     assert dict(web.environment) == dict(spec(read(SHOP)).environment) | {
         "HOSTS": "staging.example.org,.staging.example.org,https://api-staging.example.org:8443/x",
-        "MEDIA": "https://staging.example.org/uploads-staging/ s3://uploads-staging /uploads s3://uploads-old",
+        "MEDIA": "https://staging.example.org/uploads-staging/ s3://uploads-staging /uploads s3://uploads-${YEAR}",
         "S3_BUCKET": "uploads-staging",
         "LIVE": "https://shop.example.org",
     }

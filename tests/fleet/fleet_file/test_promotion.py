@@ -56,9 +56,9 @@ def test_a_file_that_the_source_has_not_run_is_rejected(text, message):
         promote(text)
 
 
-def test_nothing_is_built_for_a_promotion():
+def test_a_promotion_needs_a_build_and_keeps_the_command_of_the_target():
     with pytest.raises(InputError, match="has no build to promote"):
         promote(code=Code("a" * 64))
     text = TEXT + 'application.build = "make debug"'
-    specs, (warning,) = promote(text, text)
-    assert specs["shop.web"].build[-1] == "make debug" and "another build command" in warning
+    specs, warnings = promote(text, text)
+    assert (specs["shop.web"].build[-1], warnings) == ("make", [])

@@ -8,7 +8,7 @@ from loggos.fleet.code.request import BUILD, ENVIRONMENT
 from loggos.fleet.specs.bounds import RELEASES_KEPT
 from loggos.fleet.specs.workloads import Code
 from loggos.fleet.state.applications import Deploy, StopApplication
-from loggos.fleet.state.artifacts import ClaimArtifact, PublishArtifact, pinned_code, pinned_variables, with_last_rebuild
+from loggos.fleet.state.artifacts import ClaimArtifact, PublishArtifact, pinned_code, with_last_rebuild
 from loggos.fleet.state.commands import ReportTask
 from loggos.fleet.state.table_rows import Cause, Exit, TaskState
 from loggos.operations.code_store import needed_archives
@@ -145,7 +145,7 @@ def test_a_file_is_needed_for_as_long_as_a_kept_revision_starts_from_it(world):
 def test_a_pinned_build_outlasts_its_source_and_a_removed_application_leaves_nothing(world):
     world.release()
     code = pinned_code(world.machine, world.machine.releases["shop", 1], "shop.report")
-    assert pinned_variables(code) == ["API_URL"]
+    assert {name for pin in code.pinned for name in pin.variables} == {"API_URL"}
     world.do(StopApplication("shop", is_removed=True))
     world.finish()
     assert not len(world.machine.artifacts)

@@ -122,7 +122,7 @@ def test_so_does_reverting_but_not_making_private():
     site.publish(2)
     for route, arguments in ("fleet.revert", {"name": "a", "revision": 1}), ("app.revert", {"application": "shop"}):
         with pytest.raises(ApiError, match="may not publish"):
-            call(site, user(), route, **arguments)
+            call(site, user(), route, **arguments, access="old")
 
 
 def test_a_cluster_with_an_older_node_refuses_the_key():

@@ -9,7 +9,7 @@ from loggos.base.events import NodeDrainChanged, NodeMaintenanceChanged
 from loggos.fleet.api.application_status import release_view
 from loggos.fleet.api.status import status_of
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.rules.releases import revert_target
+from loggos.fleet.rules.releases import revert_targets
 from loggos.fleet.specs.bounds import RELEASES_KEPT
 from loggos.fleet.specs.workloads import Code, SecretRef
 from loggos.fleet.state.applications import ChangeSecrets, Deploy, RevertApplication, StopApplication
@@ -46,7 +46,8 @@ class Shop(World):
         return number
 
     def revert(self, release=0):
-        return self.settle(RevertApplication("shop", release or revert_target(self.machine, self.machine.applications["shop"])))
+        targets = revert_targets(self.machine, self.machine.applications["shop"])
+        return self.settle(RevertApplication("shop", release or targets[0]))
 
     def _tend(self, host, task):
         if not (self.has_long_job and task.workload == "shop.worker" and task.state is TaskState.STOPPING):

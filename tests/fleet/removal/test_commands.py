@@ -122,7 +122,8 @@ def test_a_deployer_deletes_nothing_and_one_command_deletes_everything(secured, 
     output = ci("fleet apply", SHOP)
     assert "built-here" in output and "migrated" in output
     ci("secret set LATER --app shop --generate")
-    ci("fleet revert shop")
+    assert "needs the right submit" in ci("fleet revert shop --old-secrets", code=1)
+    assert "Not reverted: secret LATER" in ci("fleet revert shop 1")
     assert "LATER" in ci("secret ls --app shop")
     for command in (
         "fleet stop shop",

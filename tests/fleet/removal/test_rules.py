@@ -132,12 +132,12 @@ def test_a_deployer_s_revert_deletes_no_copy_of_a_volume():
     world = shop(plain)
     world.do(Deploy((service("shop.other", application="shop", logs=LogRetention(size_mib=9_000)),)))
     world.run(SETTLE)
-    call(world, DEPLOYER, "app.revert", application="shop", release=1)
+    call(world, DEPLOYER, "app.revert", application="shop", release=1, access="old")
     world.run(SETTLE)
     world.do(Deploy((WEB,)))
     world.run(SETTLE)
     with pytest.raises(ApiError, match="may not turn off the backup"):
-        call(world, DEPLOYER, "app.revert", application="shop", release=1)
+        call(world, DEPLOYER, "app.revert", application="shop", release=1, access="old")
 
 
 def test_a_deployer_sees_the_state_of_the_proxy_that_its_apply_starts():

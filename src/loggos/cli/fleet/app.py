@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from loggos.cli.fleet.applications import apps, releases
 from loggos.cli.fleet.certificates import certificates
-from loggos.cli.fleet.changes import apply, revert, scale, stop
+from loggos.cli.fleet.changes import apply, scale, stop
 from loggos.cli.fleet.destroy import destroy
 from loggos.cli.fleet.environments import expire, promote
 from loggos.cli.fleet.export import export
@@ -13,6 +13,7 @@ from loggos.cli.fleet.inspection import ls, show, why
 from loggos.cli.fleet.local import local
 from loggos.cli.fleet.logs import logs
 from loggos.cli.fleet.restart import restart
+from loggos.cli.fleet.revert import revert
 from loggos.cli.fleet.session import exec_command
 from loggos.cli.fleet.start import maintenance, start
 from loggos.cli.fleet.usage import history

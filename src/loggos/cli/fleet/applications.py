@@ -28,6 +28,7 @@ from loggos.fleet.api.endpoints.workloads import (
     FLEET_LIST,
 )
 from loggos.fleet.api.views import ApplicationView, ReleaseView
+from loggos.fleet.rules.outdated_secrets import OUTDATED_SECRET
 from loggos.operations.problems.waits import Waits
 
 if TYPE_CHECKING:
@@ -177,9 +178,10 @@ def show_application(api: FleetClient, name: str, latest: slice, as_json: bool) 
 def _further_findings(status: Status, release: ReleaseView) -> list[Finding]:
     """Return a workload's findings, without those that repeat a release's failure or belong to an earlier one."""
     is_restored = status.state == "reverted" and status.ready >= status.wanted and not status.restarts
+    findings = [each for each in status.findings if each.kind != OUTDATED_SECRET or release.state != "failed"]
     if not release.failure or not (is_restored or status.name == release.failed_workload):
-        return list(status.findings)
-    findings = [each for each in status.findings if each.kind != "failed_rollout"]
+        return findings
+    findings = [each for each in findings if each.kind != "failed_rollout"]
     return [each for each in findings if each.kind != "exited" or not (is_restored or each.log_task == release.log_task)]
 
 

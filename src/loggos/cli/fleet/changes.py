@@ -1,8 +1,7 @@
-"""`loggos fleet apply`, `scale`, `revert` and `stop`: change what runs, and wait until it has happened."""
+"""`loggos fleet apply`, `scale` and `stop`: change what runs, and wait until it has happened."""
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -14,7 +13,7 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.addresses import show_routes, site_url
-from loggos.cli.fleet.applications import AnyName, find_application
+from loggos.cli.fleet.applications import find_application
 from loggos.cli.fleet.certificates import show_certificates
 from loggos.cli.fleet.destroy import confirm_removal, should_ask
 from loggos.cli.fleet.operator_choices import applied_lines, release_settings, with_database_replicas
@@ -30,13 +29,11 @@ from loggos.cli.options import WorkloadArgument
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.endpoints.applications import (
-    APP_REVERT,
     APP_STOP,
 )
 from loggos.fleet.api.endpoints.secrets import SECRET_LIST
 from loggos.fleet.api.endpoints.workloads import (
     FLEET_APPLY,
-    FLEET_REVERT,
     FLEET_SCALE,
     FLEET_SHOW,
     FLEET_STOP,
@@ -55,7 +52,7 @@ if TYPE_CHECKING:
     from loggos.fleet.state.applications import Environment
 
 # The arguments of `fleet.apply` that an older agent may reject: those that a release can do without, and what the others are for.
-_DISPENSABLE: Final = ("project", "may_replace", "commit", "keeps", "default_replicas")
+_DISPENSABLE: Final = ("project", "may_replace", "commit", "keeps", "default_replicas", "is_separated")
 _INDISPENSABLE: Final = {"environment": "environments", "pages": "pages of applications"}
 
 
@@ -206,6 +203,7 @@ def _submit(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec], cl
         may_replace=claim.may_replace,
         commit=claim.commit,
         environment=file.environment,
+        is_separated=file.environment is not None,
         promoted=claim.promoted,
         keeps=tuple(settings["keeps"]) if "keeps" in settings else None,
         pages=settings.get("pages"),
@@ -357,34 +355,6 @@ def _fail_with_causes(api: FleetClient, status: Status, message: str, as_json: b
     if not as_json:
         explain(api, status.name, status.findings)
     raise CommandError(Situation.NEGATIVE_RESULT, message)
-
-
-def revert(
-    options: ChangeOptions,
-    name: AnyName,
-    revision: Annotated[int, Argument(metavar="REVISION", min=0, help="The default is the last one that worked")] = 0,
-) -> None:
-    """Roll back to an earlier revision, or an application to an earlier release.
-
-    `loggos fleet show` lists them. No task or release command runs, so this undoes no migration.
-
-    Example: loggos fleet revert api
-    """
-    with fleet_client(options.cluster) as api:
-        if application := find_application(api, name, awaits_leader=True):
-            made = api.send_through_election(APP_REVERT(application=application.name, release=revision), is_repeatable=False)
-            if not options.as_json:
-                print(f"{application.name}: release {made.number} restores the code and secrets of release {made.restores}")
-            if options.detach or not made.warning:  # Otherwise the release's own warning is the last line.
-                warn(made.warning or "a revert undoes no migration: databases stay as they are")
-            submission = Submission(application=application.name, release=made.number)
-            finish_release(api, submission, options)
-            return
-        applied = api.send_through_election(FLEET_REVERT(name=name, revision=revision), is_repeatable=bool(revision))
-        if not options.as_json:
-            print(f"{name}: reverted to revision {applied.revision}")
-        is_service = api.send(FLEET_SHOW(name=name), retry_s=OUTAGE_S).status.kind == "service"
-        finish(api, [applied], options if is_service else dataclasses.replace(options, detach=True))
 
 
 def stop(

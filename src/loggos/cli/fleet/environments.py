@@ -40,10 +40,10 @@ def promote(
     dry_run: Annotated[bool, Option("--dry-run", help="Show the old and new values, and whether they fit")] = False,
     replace: Annotated[bool, Option("--replace", help="Take over another project's names; start renamed volumes empty")] = False,
 ) -> None:
-    """Release the very code, build and images that an environment has run.
+    """Release the very code, packages and images that an environment has run.
 
-    Nothing is built, and no code is read. The fleet file gives the target its settings, and must be the one from which the
-    environment was applied. The target keeps its own secrets, and its release command runs.
+    No code is read. The fleet file gives the target its settings, and must be the one from which the environment was applied.
+    The target keeps its own secrets, and its release command runs. The code is built again if the build's variables differ.
 
     Example: loggos fleet promote staging --release 12
     """

@@ -3,6 +3,7 @@
 A *fleet file* declares an application's workloads, and may have several environments, such as staging and production. A *release*
 is one deployment of an environment. To *promote* a release is to deploy exactly its code, builds and images to another
 environment, with that environment's own settings. The builds are *pinned*: the specification names their stored files.
+The cluster builds the code again if the target would give the build other variables (fleet/api/promoted_builds.py).
 
 `source` and `target` are the fleet file as read for the two environments. Each workload of the target gets the artifacts of its
 *model*: the source's workload of the same name, or else one that is made from the same folder or image.
@@ -51,8 +52,6 @@ def promoted_specs(
             specs.append(_with_artifact(spec, model, target, source.application))
         else:
             specs.append(spec)
-    if any(new.build != old.build for old, new in zip(target.specs, specs, strict=True)):
-        warn(f"{source.application} has another build command, and {target.application} gets the result of that one")
     return specs
 
 
@@ -90,4 +89,4 @@ def _with_artifact(spec: WorkloadSpec, model: WorkloadSpec | None, target: Fleet
     # it, take the model's.
     if model.image and spec.kind is model.kind and "image_port" not in target.sections[spec.name]:
         spec = replace(spec, image_port=0 if spec.port == model.image_port else model.image_port)
-    return replace(spec, code=model.code, image=model.image, build=model.build, build_variables=model.build_variables)
+    return replace(spec, code=model.code, image=model.image)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from loggos.fleet.agent.calls import allows
 from loggos.fleet.api.settings import differences
@@ -21,7 +21,9 @@ from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.controller.releases import unfinished_services
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.rules.dependencies import awaited_services
-from loggos.fleet.rules.releases import command_of, is_command_busy
+from loggos.fleet.rules.outdated_secrets import describe_outdated, outdated_advice, outdated_in
+from loggos.fleet.rules.releases import command_of, is_command_busy, specs_of
+from loggos.fleet.rules.revert_access import Comparison, with_current_access
 from loggos.fleet.specs.workloads import RELEASE, scoped
 from loggos.fleet.state.applications import Application, AppRelease, ReleaseState, prefix_of
 from loggos.fleet.state.artifacts import artifacts_of
@@ -88,7 +90,7 @@ def release_view(machine: FleetStateMachine, release: AppRelease) -> ReleaseView
         log_task=_log_task(machine, release),
         restores=release.fallback or release.restores,
         commands_since=release.commands_since,
-        warning=_warning(machine, release),
+        warning=" ".join(filter(None, (_warning(machine, release), *_security_warnings(machine, release)))),
         artifacts=_artifacts(machine, release),
         commit=release.commit,
     )
@@ -176,6 +178,20 @@ def _log_task(machine: FleetStateMachine, release: AppRelease) -> int:
     started = [number for number in numbers if machine.tasks[number].epoch]
     named = re.findall(r"\btask (\d+)", release.failure)
     return min(started, key=lambda number: str(number) not in named, default=0)
+
+
+def _security_warnings(machine: FleetStateMachine, release: AppRelease) -> Iterator[str]:
+    """Yield which secrets and restrictions of an application's latest release are not in force, because it has failed."""
+    name = release.application
+    application = machine.applications[name]
+    good = machine.releases.get((name, application.good))
+    if release.state is not ReleaseState.FAILED or release != machine.releases_of(name)[-1] or application.is_stopped:
+        return
+    if outdated := outdated_in(machine, machine.workloads_of(name)):
+        yield f"{describe_outdated(outdated, name)} {outdated_advice(name)}"
+    _, restrictions = with_current_access(Comparison(specs_of(machine, good) if good else [], specs_of(machine, release)))
+    if restrictions:
+        yield f"The restrictions of release {release.number} are not in force: {', '.join(map(str, restrictions))}."
 
 
 def _warning(machine: FleetStateMachine, release: AppRelease) -> str:

@@ -27,10 +27,9 @@ from loggos.fleet.api.endpoints.applications import (
 from loggos.fleet.api.environments import promotable
 from loggos.fleet.api.live_findings import with_live_findings
 from loggos.fleet.api.maintenance import MaintenanceCheck
+from loggos.fleet.api.reverts import plan_release, release_command, restored_security
 from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, Promotable, ReleaseChanges, ReleaseView
-from loggos.fleet.rules.releases import revert_target
-from loggos.fleet.state.applications import Application, RevertApplication, StopApplication, prefix_of
-from loggos.fleet.state.removal_commands import RevertKeepingSecrets
+from loggos.fleet.state.applications import Application, StopApplication, prefix_of
 from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
@@ -105,15 +104,16 @@ class ApplicationApi:
         machine, access = self._context.machine, self._context.access
         application = self._find(arguments.application)
         name = application.name
-        target = machine.checked_revert(name, arguments.release or revert_target(machine, application))
         self._require_all(call, name)
-        for member in target.members:
-            require_rights_to_run(self._context, call, machine.revisions[member])
-        may_remove = all(allows(call.principal, FleetRight.SUBMIT, each) for each in (prefix_of(name), *machine.secrets_of(name)))
-        revert = RevertApplication if may_remove else RevertKeepingSecrets
-        number = await commit(self._context, revert(name, target.number, call.principal.name))
-        access.record_administration(call.principal, "fleet revert", call.client, application=name, release=target.number)
-        return release_view(machine, machine.releases[name, number])
+        plan = plan_release(machine, application, arguments.release, arguments)
+        for revision in plan.revisions:
+            require_rights_to_run(self._context, call, revision)
+        for secret in plan.secrets:
+            require_submit(self._context, call, secret, f"revert the secret {secret}")
+        number = await commit(self._context, release_command(machine, name, plan, call.principal.name, self._context.log.level))
+        details = {"application": name, "release": plan.number, **restored_security(arguments)}
+        access.record_administration(call.principal, "fleet revert", call.client, **details)
+        return msgspec.structs.replace(release_view(machine, machine.releases[name, number]), not_reverted=plan.kept_words)
 
     async def _stop(self, call: Call, arguments: StopAll) -> None:
         name = self._find(arguments.application).name

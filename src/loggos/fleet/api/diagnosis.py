@@ -14,6 +14,7 @@ from loggos.fleet.api.views import Finding
 from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.rules.constraints import admits
+from loggos.fleet.rules.outdated_secrets import OUTDATED_SECRET, describe_outdated, outdated_advice
 from loggos.fleet.rules.trials import CRASHED, healthy_ms
 from loggos.fleet.rules.volumes import empty_start_advice
 from loggos.fleet.runner.interface import DISK_LIMIT_EXCEEDED, VOLUME_MISSING
@@ -70,7 +71,8 @@ def diagnose(rows: WorkloadRows, wall_ms: int) -> tuple[Finding, ...]:
         advice = "For a cluster that does, restore again without --rehearsal."
         return (Finding("rehearsal", "This cluster is a rehearsal, so it runs no workloads.", advice),)
     merged: dict[tuple[str, bool], Finding] = {}
-    for finding in (*_of_workload(rows), *_of_tasks(rows, wall_ms), *_of_nodes(rows), *_of_schedule(rows, wall_ms)):
+    found = (*_of_workload(rows), *_of_tasks(rows, wall_ms), *_of_nodes(rows), *_of_schedule(rows, wall_ms), *_of_secrets(rows))
+    for finding in found:
         key = (finding.what, finding.is_problem)
         merged[key] = replace(finding, tasks=(*merged[key].tasks, *finding.tasks)) if key in merged else finding
     return tuple(sorted(merged.values(), key=lambda finding: not finding.is_problem)[:FINDINGS_MAX])
@@ -85,6 +87,13 @@ def has_lost_bucket(rows: WorkloadRows) -> bool:
     """Return whether a workload is cut off from its bucket, because the user who applied it has been removed."""
     workload = rows.workload
     return bool(rows.spec.bucket) and not workload.is_stopped and rows.revisions[workload.revision].user.endswith(REMOVED_SUFFIX)
+
+
+def _of_secrets(rows: WorkloadRows) -> Iterator[Finding]:
+    """An outdated secret is a consequence of a failure, so it must not be taken for the workload's cause."""
+    application = rows.spec.application
+    if rows.outdated:
+        yield Finding(OUTDATED_SECRET, describe_outdated(rows.outdated, application), outdated_advice(application), False)
 
 
 def _of_workload(rows: WorkloadRows) -> Iterator[Finding]:

@@ -19,13 +19,14 @@ from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
 from loggos.fleet.agent.calls import allows, require
+from loggos.fleet.api.promoted_builds import build_differences, without_build
 from loggos.fleet.api.views import Promotable, Refusal
 from loggos.fleet.rules.projects import is_same_project
 from loggos.fleet.rules.releases import specs_of, with_implied_secrets
-from loggos.fleet.specs.levels import RELEASES_LEVEL
-from loggos.fleet.specs.workloads import WorkloadSpec, scoped
+from loggos.fleet.specs.levels import ACCESS_LEVEL, RELEASES_LEVEL
+from loggos.fleet.specs.workloads import scoped
 from loggos.fleet.state.applications import COPY_OF, AppRelease, Deploy, Environment, ReleaseState, prefix_of
-from loggos.fleet.state.artifacts import pinned_code, pinned_variables
+from loggos.fleet.state.artifacts import pinned_code
 from loggos.fleet.state.table_rows import Secret
 from loggos.node.api import ApiError, Call
 from loggos.node.feature_levels import level_not_active_error
@@ -105,6 +106,10 @@ class Variation:
             if any(spec.code and spec.code.archive not in archives for spec in command.specs):
                 raise ApiError(f"a promotion can run only the code of {self._source.application}: apply other code instead")
             reason = f"promote {self._source.application} release {self._source.number}"
+        if self._build_differences():
+            command = replace(command, specs=tuple(map(without_build, command.specs)))
+        if environment is not None:
+            environment = replace(environment, separated_since=self._separated_since())
         return replace(command, environment=environment, copies=copies, reason=reason)
 
     def refusals(self, command: Deploy) -> Iterator[Refusal]:
@@ -154,10 +159,9 @@ class Variation:
         for name in self._machine.secrets_of(model) if model and self._name else ():
             if scoped(self._name, _own_name(name)) not in present and allows(self._call.principal, FleetRight.VIEW, name):
                 yield f"{model} has the secret {_own_name(name)}, and {self._name} does not: {self._setter(name)}"
-        names = self._differing_variables(self._source, command.specs) if self._source is not None else []
-        if names:
-            what = f"the build of {model} got {', '.join(names)} with other values than {self._name} has"
-            yield f"{what}: if it wrote them into its files, use apply instead; if not, list what it needs in build_variables"
+        if names := self._build_differences():
+            what = f"{self._name} builds the code of {model} again, because these may differ: {', '.join(names)}"
+            yield f"{what}. To ship one build to both, list only what it reads in build_variables"
 
     def _setter(self, secret: str) -> str:
         """Return advice on how to set a missing secret. A preview's secret is set in the environment that it copies."""
@@ -217,24 +221,18 @@ class Variation:
             raise ApiError(f"the secrets of {preview.secrets_from} exceed {COPIES_BYTES_MAX >> 10} KiB: remove some", 413)
         return tuple(sorted(changes.items()))
 
-    def _differing_variables(self, source: AppRelease, specs: Sequence[WorkloadSpec]) -> list[str]:
-        """Return the variables that the build of `source` has read, and that have other values in `specs`."""
-        before = {_own_name(spec.name): spec for spec in specs_of(self._machine, source)}
-        names: set[str] = set()
-        for spec in specs:
-            old = before.get(_own_name(spec.name))
-            if spec.code and old:
-                new = with_implied_secrets(spec, self._machine.secrets_of(self._name))
-                used = pinned_variables(spec.code)
-                names.update(name for name in used if self._variable(old, name) != self._variable(new, name))
-        return sorted(names)
+    def _build_differences(self) -> list[str]:
+        """Return what the build of a promotion's target would get differently from that of its source."""
+        if self._source is None:
+            return []
+        secrets = self._machine.secrets_of(self._name)
+        target = [with_implied_secrets(spec, secrets) for spec in self.arguments.specs]
+        return build_differences(specs_of(self._machine, self._source), target)
 
-    def _variable(self, spec: WorkloadSpec, name: str) -> bytes | None:
-        """Return the value that a workload's variable gets from a secret or from `env`, or None if it is not set."""
-        for reference in spec.secrets:
-            if reference.variable != name:
-                continue
-            version = reference.version or self._machine.secret_version(reference.name)
-            if secret := self._machine.secrets.get((reference.name, version)):
-                return self._value(secret)
-        return next((value.encode() for variable, value in spec.environment if variable == name), None)
+    def _separated_since(self) -> int:
+        """Return the first release of the environment that inherits no access, or 0 if this one may."""
+        if not self.arguments.is_separated or self._context.log.level < ACCESS_LEVEL:
+            return 0
+        application = self._machine.applications.get(self._name)
+        known = application.environment.separated_since if application and application.environment else 0
+        return known or self._machine.next_release(self._name)

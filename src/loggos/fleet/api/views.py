@@ -180,6 +180,8 @@ class Applied(View, frozen=True):
     overridden: tuple[ChoiceView, ...] = ()
     options: tuple[str, ...] = ()  # the keys of [proxy] for which the field `environment` differs
     replicas: int = 0  # of a database, whose number the cluster may have chosen
+    not_reverted: tuple[str, ...] = ()  # in the reply to a revert: the current secrets and settings that it has kept
+    restores: int = 0  # in the reply to a revert: the earlier revision
 
 
 class Refusal(View, frozen=True):
@@ -264,9 +266,10 @@ class ReleaseView(View, frozen=True):
     log_task: int  # a task of `failed_workload` whose output shows the cause, or 0
     restores: int  # the release to which it reverts, by hand or after its failure, or 0
     commands_since: tuple[int, ...]  # the later releases whose commands have started; a revert to this one undoes none
-    warning: str  # which release commands its revert has not undone, or ""
+    warning: str  # which release commands its revert has not undone, and which secrets its failure has left outdated, or ""
     artifacts: tuple[ArtifactView, ...] = ()
     commit: GitCommit | None = None
+    not_reverted: tuple[str, ...] = ()  # in the reply to a revert: the current secrets and settings that it has kept
 
     @property
     def has_ended(self) -> bool:

@@ -11,6 +11,7 @@ from loggos.fleet.agent.calls import allows
 from loggos.fleet.choices.rules import choices_of, what_to_start
 from loggos.fleet.rules.constraints import is_open_to
 from loggos.fleet.rules.dependencies import leaving_users, why_unavailable
+from loggos.fleet.rules.outdated_secrets import Outdated, outdated_secrets
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.applications import is_release_command
 from loggos.fleet.state.choices import Choice
@@ -37,6 +38,7 @@ class WorkloadRows:
     outlasting: tuple[int, ...] = ()  # its draining replicas that wait for their users to stop
     choices: tuple[Choice, ...] = ()
     started_as: str = ""  # if it is stopped: the argument of `loggos fleet start` that starts it, if there is one
+    outdated: tuple[Outdated, ...] = ()
 
     @property
     def name(self) -> str:
@@ -117,6 +119,7 @@ def rows_of(machine: FleetStateMachine, workload: Workload) -> WorkloadRows:
         choices=tuple(choices_of(machine, workload)),
         started_as=what_to_start(machine, workload) if workload.is_stopped else "",
         outlasting=tuple(task.id for task in draining if leaving_users(machine, task)),
+        outdated=tuple(outdated_secrets(machine, workload)),
     )
 
 

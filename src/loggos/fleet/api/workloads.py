@@ -50,6 +50,7 @@ from loggos.fleet.api.endpoints.workloads import (
 )
 from loggos.fleet.api.environments import Variation
 from loggos.fleet.api.live_findings import with_live_findings
+from loggos.fleet.api.reverts import plan_revision, restored_security, revision_command
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import details_of, status_of, task_view, with_hold
 from loggos.fleet.api.views import Applied, Details, Listing, NodeDetails, PlacedTask, Refusal, RevisionDetails, Submission
@@ -77,7 +78,7 @@ from loggos.fleet.state.applications import (
     prefix_of,
     scope_of,
 )
-from loggos.fleet.state.commands import CONDITIONS_LEVEL, Apply, Restart, Revert, Scale, StartRun, Stop
+from loggos.fleet.state.commands import CONDITIONS_LEVEL, Apply, Restart, Scale, StartRun, Stop
 from loggos.fleet.state.table_rows import Workload
 from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
@@ -320,16 +321,13 @@ class WorkloadApi:
         rows = find_rows(self._context.machine, call, arguments.name)
         if application := rows.spec.application:
             raise ApiError(f"{rows.name} is reverted with its application: run `loggos fleet revert {application}`", 409)
-        current = rows.workload.revision
-        earlier = [each.number for each in rows.revisions.values() if each.number < current and not each.has_failed]
-        number = arguments.revision or max(earlier, default=0)
-        if number not in rows.revisions:
-            wanted = f"revision {number}" if number else f"working revision before {current}"
-            raise ApiError(f"{rows.name} has no {wanted}: it has {', '.join(map(str, rows.revisions))}", 404)
-        require_rights_to_run(self._context, call, rows.revisions[number])
-        await commit(self._context, Revert(rows.name, number, call.principal.name))
-        self._audit(call, "revert", workload=rows.name, revision=number)
-        return Applied(rows.name, "reverted", number)
+        machine = self._context.machine
+        plan = plan_revision(machine, rows.workload, arguments.revision, arguments)
+        require_rights_to_run(self._context, call, plan.revisions[0])
+        command = revision_command(machine, rows.workload, plan, call.principal.name, self._context.log.level)
+        number = await commit(self._context, command)
+        self._audit(call, "revert", workload=rows.name, revision=plan.number, **restored_security(arguments))
+        return Applied(rows.name, "reverted", number, not_reverted=plan.kept_words, restores=plan.number)
 
     async def _stop(self, call: Call, arguments: StopWorkload) -> None:
         rows = find_rows(self._context.machine, call, arguments.name)

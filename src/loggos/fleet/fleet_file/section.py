@@ -58,6 +58,10 @@ class Section:
         """Return whether the environment sets a key."""
         return self._has_override((*self._owner(key).path, key))
 
+    def path_of(self, key: str) -> str:
+        """Return the dotted path by which an environment sets a key, such as "defaults.roles"."""
+        return ".".join(part if _BARE_KEY.fullmatch(part) else shown(part) for part in (*self._owner(key).path, key))
+
     def _has_override(self, path: tuple[str, ...]) -> bool:
         value: Any = self.overrides
         for part in path:

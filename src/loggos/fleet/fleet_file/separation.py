@@ -5,7 +5,7 @@ the overrides in [env.NAME]. A *preview* is a temporary copy of an environment f
 table in the file, by the workload's name. A *redirected* host is one that only redirects to a service's main host.
 
 Hosts and buckets that it does not set get names of their own, also in its variables. What cannot be derived is rejected: ports,
-services of other applications, and databases outside the cluster. Redirected hosts are not inherited.
+services of other applications, and all access that rules/shared_access.py lists. Redirected hosts are not inherited.
 
 In this module, `base` holds the specifications of the file's own application, and `specs` those of the environment or preview,
 which is the `variant`. Only a preview has a `label`. A preview is renamed twice: as its environment, and then for its branch.
@@ -23,8 +23,10 @@ from loggos.base.errors import InputError
 from loggos.fleet.fleet_file.overrides import SHARED_TABLES, Variant
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_route
+from loggos.fleet.rules.access_variables import own_names
 from loggos.fleet.rules.buckets import bucket_problem, preview_bucket
 from loggos.fleet.rules.route_owners import site_of
+from loggos.fleet.rules.shared_access import outside_access
 from loggos.fleet.specs.route_options import redirect_target
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.applications import scope_of
@@ -37,6 +39,7 @@ Names = dict[str, str]  # from an old name of a host or a bucket to the name tha
 _HOST: Final = re.compile(r"(?i)(?<![\w@-])(?<![\w-]\.)[a-z0-9-]+(?:\.[a-z0-9-]+)*")
 # The URL of a database or a message broker, unless it has a reference such as ${HOST}, which differs between environments.
 DATABASE_URL: Final = re.compile(r"(?i)(postgres(ql)?|postgis|mysql|mariadb|mongodb|rediss?|amqps?)(\+\w+)?://(?!\S*\$\{)")
+_NO_ACCESS: Final = {"roles": "[]", "may_submit": "false"}  # the values that an error suggests
 
 
 def separated(
@@ -52,6 +55,8 @@ def separated(
         if spec.name not in SHARED_TABLES:
             _check_addresses(spec, sections[spec.name], taken, variant)
             _check_data(spec, sections[spec.name], base, variant)
+    if not variant.is_local:  # It has a cluster of its own, in which a role or a group of the same name gives it nothing.
+        _check_access([spec for spec in renamed if spec.name not in SHARED_TABLES], sections, variant)
     return renamed
 
 
@@ -234,7 +239,28 @@ def _check_data(spec: WorkloadSpec, section: Section, base: Sequence[WorkloadSpe
         if scope_of(used) != variant.application and not section.is_overridden("uses"):
             advice = "to share it or to use another, set uses"
             raise _clash(section, "uses", f"{used}, which {owner} uses and which is outside the application", variant, advice)
-    for name, value in spec.environment:
+    for name, value in spec.environment if variant.is_local else ():  # `_check_access` covers the other variants.
         table = _variables_with(section, name)
         if DATABASE_URL.search(value) and not table.is_overridden(name):
             raise _clash(table, name, f"the database of {owner}", variant, f"to share it or to use another, set {name}")
+
+
+def _check_access(specs: Sequence[WorkloadSpec], sections: Mapping[str, Section], variant: Variant) -> None:
+    """Raise InputError if the variant inherits access of the file's own application. The error names all keys to set."""
+    own = own_names(specs)
+    inherited: dict[str, tuple[Section, str, str]] = {}  # by the key's path: its table, its name, and what it gives
+    for spec in specs:
+        for access in outside_access(spec, own):
+            *parents, key = access.path
+            table = sections[spec.name]
+            if parents:
+                table = _variables_with(table, key) if parents == ["env"] else table.table(parents[0])
+            if not table.is_overridden(key):
+                inherited.setdefault(table.path_of(key), (table, key, access.what))
+    if not inherited:
+        return
+    whats = ", ".join(dict.fromkeys(what for _, _, what in inherited.values()))
+    keys = ", ".join(f"{path} = {_NO_ACCESS.get(key, '...')}" for path, (_, key, _) in inherited.items())
+    table, key, _ = next(iter(inherited.values()))
+    advice = f"an environment inherits no access, so name what it may use, even if that is the same. Set {keys}"
+    raise _clash(table, key, f"{whats} from {variant.environment.base}", variant, advice)

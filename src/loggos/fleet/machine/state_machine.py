@@ -24,8 +24,8 @@ from loggos.base.events import (
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.machine.handlers.artifacts import ArtifactHandlers
-from loggos.fleet.machine.handlers.environments import EnvironmentHandlers
 from loggos.fleet.machine.handlers.measurements import MeasurementHandlers
+from loggos.fleet.machine.handlers.reverts import RevertHandlers
 from loggos.fleet.machine.handlers.rotations import RotationHandlers
 from loggos.fleet.machine.handlers.tasks import TaskHandlers
 from loggos.fleet.specs.bounds import AMOUNT_MAX, GPUS_MAX, OFFER_BYTES_MAX, RESTART_MS_MAX
@@ -34,10 +34,11 @@ from loggos.fleet.state import controller_commands as decisions
 from loggos.fleet.state.artifacts import ClaimArtifact, PublishArtifact
 from loggos.fleet.state.choices import Resume, SetMaintenance, StartApplication
 from loggos.fleet.state.removal_commands import DestroyApplication, ReportDestruction, RevertKeepingSecrets
+from loggos.fleet.state.revert_commands import RestoreRelease, RestoreRevision
 from loggos.fleet.state.table_rows import FleetNode, NodeMark, TaskState
 
 
-class FleetStateMachine(EnvironmentHandlers, MeasurementHandlers, RotationHandlers, TaskHandlers, ArtifactHandlers):
+class FleetStateMachine(RevertHandlers, MeasurementHandlers, RotationHandlers, TaskHandlers, ArtifactHandlers):
     """The replicated state of the fleet."""
 
     ID = commands.FLEET
@@ -105,6 +106,8 @@ class FleetStateMachine(EnvironmentHandlers, MeasurementHandlers, RotationHandle
                 DestroyApplication: self._destroy_application,
                 ReportDestruction: self._report_destruction,
                 RevertKeepingSecrets: self._revert_application,
+                RestoreRelease: self._restore_release,
+                RestoreRevision: self._restore_revision,
             }
         )
 

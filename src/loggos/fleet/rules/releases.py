@@ -92,13 +92,22 @@ def intended_release(tables: FleetTables, application: Application) -> AppReleas
     return tables.releases.get((application.name, application.pending or running))
 
 
-def revert_target(tables: FleetTables, application: Application) -> int:
-    """Return the last good release or, if that is the latest, the one before it from which no user has reverted. 0 is none."""
+def revert_targets(tables: FleetTables, application: Application) -> list[int]:
+    """Return the last good release or, if that is the latest, those before it from which no user has reverted, latest first."""
     *earlier, latest = tables.releases_of(application.name)
     if latest.number != application.good:
-        return application.good
-    sound = (each for each in earlier if each.state is ReleaseState.DONE and not each.is_withdrawn)
-    return max((each.number for each in sound if (each.members, each.pages) != (latest.members, latest.pages)), default=0)
+        return [application.good] if application.good else []
+    sound = (each for each in reversed(earlier) if each.state is ReleaseState.DONE and not each.is_withdrawn)
+    return [each.number for each in sound if (each.members, each.pages) != (latest.members, latest.pages)]
+
+
+def secrets_to_restore(tables: FleetTables, release: AppRelease) -> dict[str, int]:
+    """Return the versions with which a release ran, of the secrets that have changed since. 0 is one that was added."""
+    specs = specs_of(tables, release)
+    current = tables.secrets_of(release.application)
+    wanted = {name: 0 for name in current if any(implied_secret(spec, name) for spec in specs)}
+    wanted |= {secret.name: secret.version for spec in specs for secret in spec.secrets}
+    return {name: version for name, version in sorted(wanted.items()) if current.get(name, 0) != version}
 
 
 def left_out(tables: FleetTables, application: str, names: Iterable[str]) -> list[str]:

@@ -19,12 +19,14 @@ from loggos.fleet.api.endpoints.secrets import (
     ChangedSecrets,
     Changes,
     Name,
+    OutdatedView,
     RemovedSecret,
     SecretListing,
     SecretView,
     Value,
 )
 from loggos.fleet.managed.names import SEED_PREFIX
+from loggos.fleet.rules.outdated_secrets import outdated_in
 from loggos.fleet.rules.secret_variables import as_variable, is_reserved
 from loggos.fleet.rules.validation import NAME_RULE, is_name
 from loggos.fleet.runner.interface import Launch
@@ -142,7 +144,7 @@ class SecretStore:
         return self._describe([stored], call)[0]
 
     async def _change(self, call: Call, arguments: Changes) -> ChangedSecrets:
-        """Change an application's secrets in one command. A value that is already stored makes no release."""
+        """Change an application's secrets in one command. A value that is already in use makes no release."""
         application, context = arguments.application, self._context
         require(context.access, call, FleetRight.DEPLOY, prefix_of(application))
         for name in (*arguments.values, *arguments.removed):
@@ -151,11 +153,12 @@ class SecretStore:
             require_submit(context, call, name, f"remove the secret {name[:80]}")
         if context.log.level < APPLICATIONS_LEVEL:
             raise ApiError(str(level_not_active_error("an application's secret", APPLICATIONS_LEVEL, context.log.level)))
+        outdated = {each.secret for each in outdated_in(context.machine, context.machine.workloads_of(application))}
         sealed = {}
         for own_name, value in sorted(arguments.values.items()):
             _check_own(own_name, value)
             name = scoped(application, own_name)
-            if not self._holds(name, value):
+            if name in outdated or not self._holds(name, value):
                 self._require_right_to_set(call, name)
                 sealed[name] = seal(name, value, self._keys(), context.env.entropy.token(NONCE_BYTES))
         removed = tuple(scoped(application, name) for name in arguments.removed)
@@ -197,7 +200,13 @@ class SecretStore:
 
     async def _list(self, call: Call, _: Arguments) -> SecretListing:
         visible = [each for name, each in sorted(self._latest().items()) if allows(call.principal, FleetRight.VIEW, name)]
-        return {"secrets": self._describe(visible, call)}
+        machine = self._context.machine
+        outdated = [
+            OutdatedView(workload=each.workload, secret=each.secret, used=each.used, stored=each.stored)
+            for each in outdated_in(machine, machine.workloads)
+            if allows(call.principal, FleetRight.VIEW, each.secret) and allows(call.principal, FleetRight.VIEW, each.workload)
+        ]
+        return {"secrets": self._describe(visible, call), "outdated": outdated}
 
     async def _remove(self, call: Call, arguments: Name) -> RemovedSecret:
         if (scope := scope_of(arguments.name)) in self._context.machine.applications:

@@ -75,6 +75,7 @@ class Environment(Record, frozen=True):
     lifetime_ms: int = 0
     expires_ms: int = 0  # in cluster time (safety rule 14)
     expires_wall_ms: int = 0  # for display
+    separated_since: int = 0  # the first release whose fleet file was checked for access that it would inherit, or 0
 
     @property
     def label(self) -> str:

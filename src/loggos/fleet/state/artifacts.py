@@ -186,8 +186,3 @@ def pinned_code(tables: FleetTables, release: AppRelease, workload: str) -> Code
     pins = {(row.kind, row.platform): Pinned(row.kind, row.platform, row.sha256, row.variables) for row in rows}
     pins |= {(pin.kind, pin.platform): pin for pin in code.pinned}
     return replace(code, pinned=tuple(pins[key] for key in sorted(pins)))
-
-
-def pinned_variables(code: Code) -> list[str]:
-    """Return the names of the variables on which the pinned builds depended."""
-    return sorted({name for pin in code.pinned for name in pin.variables})

@@ -161,6 +161,7 @@ class Revision(Record, frozen=True):
     wall_ms: int = 0
     has_failed: bool = False  # its last rollout did not get ready
     commit: str = ""  # of the release that added it, so that all of its tasks get the same
+    restores: int = 0  # outside applications: the earlier revision for which a revert has made it, or 0
 
     def stands_for(self, other: Revision) -> bool:
         """Return whether its replicas count as those of `other`, which they do if the two differ only in their number."""

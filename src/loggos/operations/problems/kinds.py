@@ -76,6 +76,8 @@ KINDS: Final = {
     "redis_memory": Kind("fleet", _WARNING, BLIP_S, "workload"),
     "redis_persistence": Kind("fleet", _CRITICAL, BLIP_S, "workload"),
     "release_failed": Kind("fleet", _WARNING, AT_ONCE, "application"),
+    "secret_outdated": Kind("fleet", _WARNING, REBOOT_S, "workload"),
+    "environment_shares_access": Kind("fleet", _WARNING, AT_ONCE, "application"),
     "logs_not_shipped": Kind("node", _WARNING, REBOOT_S, "application"),
     "removal_stuck": Kind("fleet", _WARNING, REBOOT_S, "application"),
     "application_maintenance": Kind("fleet", _WARNING, WORK_S, "application"),

@@ -19,6 +19,7 @@ from loggos.fleet.api.diagnosis import NODE_ADVICE, diagnose, has_lost_bucket
 from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.managed.registry import built_in, managed_of
+from loggos.fleet.rules.outdated_secrets import outdated_in
 from loggos.fleet.specs.workloads import RELEASE, scoped
 from loggos.fleet.state.applications import Application, AppRelease
 from loggos.fleet.state.removal_commands import SHARED, DestroyApplication, Destruction
@@ -202,7 +203,8 @@ def with_release_problems(fleet: FleetTables, of_workloads: Iterable[Found]) -> 
         failed = [each for each in fleet.releases_of(application.name) if each.failure and each.number > application.good]
         if not failed or application.is_stopped:
             continue
-        own = _release_problem(application, failed[-1])
+        outdated = outdated_in(fleet, fleet.workloads_of(application.name))
+        own = _release_problem(application, failed[-1], has_old_secrets=bool(outdated))
         for release in failed:
             repeated = found.pop(f"rollout_failed:{release.failed_workload}", None)
             if repeated and repeated.problem.severity is Severity.CRITICAL:
@@ -255,10 +257,11 @@ def removal_problems(fleet: FleetStateMachine, cluster_ms: int) -> Iterator[Foun
                 yield Found(problem("removal_stuck", name, f"The preview {name} cannot expire", str(error), remedy, link))
 
 
-def _release_problem(application: Application, release: AppRelease) -> Problem:
+def _release_problem(application: Application, release: AppRelease, *, has_old_secrets: bool) -> Problem:
     """Return the problem of a failed release. It lasts until a later release is done."""
     name = application.name
-    keep = f", or `loggos fleet revert {name}` to keep release {application.good}" if application.good else ""
+    option = " --old-secrets" if has_old_secrets else ""
+    keep = f", or `loggos fleet revert {name}{option}` to keep release {application.good}" if application.good else ""
     remedy = f"See `loggos fleet why {name}`. Then run `loggos fleet apply` with a correction{keep}."
     link = f"/applications/release?name={name}&number={release.number}"
     what = f"Release {release.number} of application {name} has failed"

@@ -10,11 +10,12 @@ import msgspec
 from loggos.base.errors import InputError
 from loggos.deployment.workloads.endpoints import APP_DESTROY, APP_INVENTORY
 from loggos.fleet.api.endpoints.applications import APP_MAINTENANCE, APP_REVERT, APP_START, APP_STOP
+from loggos.fleet.api.endpoints.reverts import chosen_access, describe_kept
 from loggos.fleet.state.applications import prefix_of
 from loggos.operations.certificates.endpoints import CERTIFICATE_RETRY
-from loggos.ui.actions import Action, Done, Input
+from loggos.ui.actions import Action, Done, Input, command_words
 from loggos.ui.failures import EXPECTED_ERRORS, describe
-from loggos.ui.fleet.actions import restart
+from loggos.ui.fleet.actions import CurrentAccess, OldAccess, OldSecrets, restart
 from loggos.ui.request import Request, link
 
 
@@ -27,23 +28,30 @@ class _OnApplication(Action, frozen=True, kw_only=True):
         return prefix_of(self.name) if self.is_ambiguous else self.name
 
 
-class RevertApplication(_OnApplication, frozen=True):
+class RevertApplication(_OnApplication, frozen=True, kw_only=True):
     """Makes a release that restores an earlier one."""
 
     TITLE = "Revert {name} to release {release}"
     BUTTON = "Revert"
     WARNING = (
-        "The code, settings and secrets of release {release} replace the current ones. "
+        "The code and settings of release {release} replace the current ones. Secrets and restrictions stay as they are. "
         "A revert undoes no migration, so that code must work with the database as it is"
     )
     release: Annotated[int, msgspec.Meta(ge=1)]
+    old_secrets: OldSecrets = False
+    old_access: OldAccess = False
+    current_access: CurrentAccess = False
 
     def command(self) -> list[str]:
-        return ["fleet", "revert", self._argument, str(self.release)]
+        flags = {"old_secrets": self.old_secrets, "old_access": self.old_access, "current_access": self.current_access}
+        return command_words("fleet revert", [self._argument, str(self.release)], **flags)
 
     def run(self, request: Request) -> Done:
-        number = request.clients.change_fleet(APP_REVERT(application=self.name, release=self.release)).number
-        return Done(f"Release {number} restores release {self.release}.", link("/applications/show", name=self.name))
+        access = chosen_access(old=self.old_access, current=self.current_access)
+        call = APP_REVERT(application=self.name, release=self.release, old_secrets=self.old_secrets, access=access)
+        made = request.clients.change_fleet(call)
+        message = f"Release {made.number} restores release {self.release}. {describe_kept(made.not_reverted)}"
+        return Done(message.strip(), link("/applications/show", name=self.name))
 
 
 class RestartApplication(_OnApplication, frozen=True):

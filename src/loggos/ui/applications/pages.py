@@ -21,6 +21,7 @@ from loggos.fleet.api.views import (
     ReleaseView,
 )
 from loggos.fleet.objectives.standing import Standing
+from loggos.fleet.rules.outdated_secrets import OUTDATED_SECRET
 from loggos.fleet.specs.workloads import RELEASE, scoped
 from loggos.fleet.state.applications import prefix_of
 from loggos.operations.certificates.endpoints import CERTIFICATE_LIST
@@ -179,7 +180,10 @@ def secrets(request: Request) -> View:
     name = details.application.name
     own = [each for each in request.read("Secrets", read_secrets) if each["name"].startswith(prefix_of(name))]
     found = [each for each in own if request.matches(each["name"].removeprefix(prefix_of(name)))]
-    return View("applications/secrets.html", f"Secrets of {name}", {**_shared(request, details), "secrets": request.paged(found)})
+    findings = (each for status in details.application.workloads for each in status.findings)
+    outdated = " ".join(each.what for each in findings if each.kind == OUTDATED_SECRET)
+    variables = {**_shared(request, details), "secrets": request.paged(found), "outdated": outdated}
+    return View("applications/secrets.html", f"Secrets of {name}", variables)
 
 
 def certificates(request: Request) -> View:

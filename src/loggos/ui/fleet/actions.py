@@ -6,8 +6,9 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from loggos.fleet.api.endpoints.reverts import chosen_access, describe_kept
 from loggos.fleet.api.endpoints.workloads import FLEET_RESTART, FLEET_RESUME, FLEET_REVERT, FLEET_SCALE, FLEET_START, FLEET_STOP
-from loggos.ui.actions import Action, Done, Input
+from loggos.ui.actions import Action, Done, Input, command_words
 from loggos.ui.formatting import counted
 from loggos.ui.request import Request
 
@@ -36,20 +37,34 @@ class Scale(_OnWorkload, frozen=True):
         return Done(f"Scaled {self.name} from {result['before']} to {counted(self.replicas, 'replica')}.{caveat}")
 
 
+OldSecrets = Annotated[bool, Input("Also revert the secrets", "a value that was replaced or removed since comes back")]
+OldAccess = Annotated[bool, Input("Also revert the access", "a password, a role or a route may be as it was, and so more open")]
+CurrentAccess = Annotated[bool, Input("Insist on the current access", "even if the earlier code may not work with it")]
+
+
 class Revert(_OnWorkload, frozen=True):
     """Returns a workload to one of its revisions."""
 
     TITLE = "Revert {name} to revision {revision}"
     BUTTON = "Revert"
-    WARNING = "The code and settings of revision {revision} replace the current ones. A service's replicas are rolled over"
+    WARNING = (
+        "The code and settings of revision {revision} replace the current ones. Secrets and restrictions stay as they are. "
+        "A service's replicas are rolled over"
+    )
     revision: int
+    old_secrets: OldSecrets = False
+    old_access: OldAccess = False
+    current_access: CurrentAccess = False
 
     def command(self) -> list[str]:
-        return ["fleet", "revert", self.name, str(self.revision)]
+        flags = {"old_secrets": self.old_secrets, "old_access": self.old_access, "current_access": self.current_access}
+        return command_words("fleet revert", [self.name, str(self.revision)], **flags)
 
     def run(self, request: Request) -> Done:
-        result = request.clients.change_fleet(FLEET_REVERT(name=self.name, revision=self.revision))
-        return Done(f"Reverted {self.name} to revision {result.revision}.")
+        access = chosen_access(old=self.old_access, current=self.current_access)
+        call = FLEET_REVERT(name=self.name, revision=self.revision, old_secrets=self.old_secrets, access=access)
+        result = request.clients.change_fleet(call)
+        return Done(f"Reverted {self.name} to revision {self.revision}. {describe_kept(result.not_reverted)}".strip())
 
 
 class Restart(_OnWorkload, frozen=True):

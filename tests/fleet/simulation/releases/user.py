@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from loggos.fleet.rules.releases import revert_target
+from loggos.fleet.rules.releases import revert_targets
 from loggos.fleet.specs.workloads import Kind, Resources, WorkloadSpec, scoped
 from loggos.fleet.state.applications import ChangeSecrets, Deploy, RevertApplication, StopApplication
 from loggos.fleet.state.commands import Restart, Stop
@@ -99,7 +99,8 @@ class Developer(User):
             case 7 | 8 | 9:
                 await self.set_secret(draws.choice(("right", "right", runner.WRONG, "")))
             case 10 | 11 if SHOP in machine.applications:
-                await self.propose(RevertApplication(SHOP, revert_target(machine, machine.applications[SHOP])))
+                targets = revert_targets(machine, machine.applications[SHOP])
+                await self.propose(RevertApplication(SHOP, targets[0] if targets else 0))
             case 12:
                 await self.propose(Restart((WEB.name, WORKER.name)))
             case 13 | 14:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from types import NoneType
 from typing import Final, cast
 
+from loggos.fleet.api.endpoints.reverts import RevertOptions
 from loggos.fleet.api.views import (
     ApplicationDetails,
     ApplicationListing,
@@ -54,10 +55,16 @@ class OfRelease(OfApplication, frozen=True):
     release: int
 
 
-class RevertTo(OfApplication, frozen=True):
-    """Names one of an application's releases, or 0 for the last good one before the latest."""
+class RevertTo(RevertOptions, frozen=True):
+    """Names one of an application's releases, or 0 for the last good one with other code or settings."""
 
+    application: str
     release: int = 0
+
+    @property
+    def name(self) -> str:
+        """The application's prefix "APP.", on which the server checks the caller's right."""
+        return prefix_of(self.application)
 
 
 class StopAll(OfApplication, frozen=True):

@@ -49,10 +49,20 @@ class SecretView(TypedDict):
     workloads: list[str]  # the workloads that receive the secret, and that the caller may view
 
 
+class OutdatedView(TypedDict):
+    """A workload runs with version `used` of a secret whose current version is `stored`. 0 stands for none."""
+
+    workload: str
+    secret: str
+    used: int
+    stored: int
+
+
 class SecretListing(TypedDict):
     """The secrets that the caller may view."""
 
     secrets: list[SecretView]
+    outdated: NotRequired[list[OutdatedView]]  # servers up to feature level 8 leave this out
 
 
 class ChangedSecrets(TypedDict):

@@ -14,6 +14,7 @@ from typing import Annotated, Final, TypedDict
 
 import msgspec
 
+from loggos.fleet.api.endpoints.reverts import RevertOptions
 from loggos.fleet.api.views import Applied, Details, Finding, Listing, NodeDetails, RevisionDetails, Submission
 from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
 from loggos.fleet.state.applications import (
@@ -56,6 +57,7 @@ class Submit(Arguments, frozen=True):
     keeps: tuple[str, ...] | None = None
     pages: Pages | None = None  # the application's own maintenance page and error page
     default_replicas: tuple[str, ...] = ()  # the databases whose number of replicas the cluster chooses
+    is_separated: bool = False  # the client has checked that the environment inherits no access from its base
 
 
 class ListWorkloads(Arguments, frozen=True):
@@ -72,9 +74,10 @@ class SetReplicas(Named, frozen=True):
     replicas: Annotated[int, msgspec.Meta(ge=0)]
 
 
-class RevertTo(Named, frozen=True):
+class RevertTo(RevertOptions, frozen=True):
     """Names a workload and one of its revisions, or 0 for the last one before the current that has not failed."""
 
+    name: str
     revision: int = 0
 
 

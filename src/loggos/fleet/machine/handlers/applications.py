@@ -18,7 +18,7 @@ from loggos.fleet.machine.handlers.secrets import SecretHandlers
 from loggos.fleet.machine.handlers.workloads import RejectedKeyError
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.managed.registry import proxy_among
-from loggos.fleet.rules.releases import implied_secret, owned_names, owners_term, specs_of
+from loggos.fleet.rules.releases import owned_names, owners_term, secrets_to_restore, specs_of
 from loggos.fleet.specs.bounds import APPLICATIONS_MAX, PROJECT_BYTES_MAX
 from loggos.fleet.specs.levels import RELEASES_LEVEL
 from loggos.fleet.specs.workloads import WorkloadSpec
@@ -153,19 +153,29 @@ class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
         return latest.number if is_sound and is_same else 0
 
     def _revert_application(self, command: RevertApplication, index: Index, stamps: Stamps) -> int:
+        """Restore a release exactly. From ACCESS_LEVEL on, the API proposes RestoreRelease instead."""
         name = command.name
-        target = self.checked_revert(name, command.release)
+        target = self.revertible_release(name, command.release)
+        self.checked_specs(Apply(tuple(specs_of(self, target))), name)
+        secrets = {} if isinstance(command, RevertKeepingSecrets) else secrets_to_restore(self, target)
+        for secret, version in secrets.items():
+            self._select_secret(secret, version)
+        names = [secret.removeprefix(prefix_of(name)) for secret in secrets]
+        return self._add_revert(target, names, command.user, index, stamps)
+
+    def _add_revert(self, target: AppRelease, secrets: Sequence[str], user: str, index: Index, stamps: Stamps) -> int:
+        """Add and roll out a release with the members of `target`. `secrets` are those that have returned to earlier values."""
+        name = target.application
         for later in self.releases_of(name):
             if later.number > target.number:
                 self.releases.put(replace(later, is_withdrawn=True))
-        secrets = [] if isinstance(command, RevertKeepingSecrets) else self._restore_secrets(target)
         reason = f"revert to release {target.number}" + (f", also of {', '.join(secrets)}" if secrets else "")
-        draft = AppRelease(name, 0, target.members, reason, command.user, restores=target.number, commit=target.commit)
+        draft = AppRelease(name, 0, target.members, reason, user, restores=target.number, commit=target.commit)
         number = self._add_release(replace(draft, commands_since=target.commands_since, pages=target.pages), index, stamps)
         self.releases.put(self._roll(replace(self.releases[name, number], state=ReleaseState.ROLLING), index, stamps))
         return number
 
-    def checked_revert(self, name: str, number: int) -> AppRelease:
+    def revertible_release(self, name: str, number: int) -> AppRelease:
         """Return the release to which an application would revert, or raise CommandRejectedError. This changes nothing."""
         if self._require_application(name).is_stopped:
             raise CommandRejectedError(f"{name} is stopped: run `loggos fleet start {name}` first")
@@ -173,19 +183,7 @@ class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
         if target is None or target.state is not ReleaseState.DONE:
             wanted = f"release {number}" if number else "earlier release"
             raise CommandRejectedError(f"{name} has no {wanted} that was done: see `loggos fleet releases {name}`")
-        self.checked_specs(Apply(tuple(specs_of(self, target))), name)
         return target
-
-    def _restore_secrets(self, release: AppRelease) -> list[str]:
-        """Make a release's secrets the current ones, or the next apply would bring a bad value back. Return what changed."""
-        specs = specs_of(self, release)
-        current = self.secrets_of(release.application)
-        wanted = {name: 0 for name in current if any(implied_secret(spec, name) for spec in specs)}
-        wanted |= {secret.name: secret.version for spec in specs for secret in spec.secrets}
-        changed = sorted(name for name, version in wanted.items() if current.get(name, 0) != version)
-        for name in changed:
-            self._select_secret(name, wanted[name])
-        return [name.removeprefix(prefix_of(release.application)) for name in changed]
 
     def _stop_application(self, command: StopApplication, index: Index, stamps: Stamps) -> int:
         application = self._require_application(command.name)

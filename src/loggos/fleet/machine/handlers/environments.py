@@ -45,6 +45,9 @@ class EnvironmentHandlers(DestructionHandlers):
         if environment is not None and environment.branch:
             left_ms = environment.lifetime_ms
             environment = replace(environment, expires_ms=stamps.cluster_ms + left_ms, expires_wall_ms=stamps.wall_ms + left_ms)
+        if environment is not None and environment.separated_since:
+            # The proposer has named the next release, but a deployment that changes nothing repeats an earlier one.
+            environment = replace(environment, separated_since=min(environment.separated_since, number))
         if name and self.applications[name].environment != environment:
             # `term` is the log index of the row's last change. An expiry names the term that it saw, so this invalidates an
             # earlier one.

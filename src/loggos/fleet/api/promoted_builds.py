@@ -1,0 +1,59 @@
+"""Decides whether a promotion may ship the source's build, or has to build the same code again for the target.
+
+A build can write any variable into its files, such as the address of an API. So it is shipped only if the target would have given
+it the same command and variables. Without `build_variables` all variables count, since nothing shows which ones a build has read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from loggos.fleet.code.request import BUILD
+from loggos.fleet.specs.uses import REFERENCE, own_variables
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.applications import INSTALLER_PREFIX, prefix_of
+
+
+def build_differences(source: Sequence[WorkloadSpec], target: Sequence[WorkloadSpec]) -> list[str]:
+    """Return what the builds of `target` would get differently from those of `source`. Both have all of their secrets."""
+    differences: set[str] = set()
+    for spec in target:
+        if spec.code is None or all(pin.kind != BUILD for pin in spec.code.pinned):
+            continue
+        alike = [each for each in source if each.code and each.code.archive == spec.code.archive]
+        namesakes = [each for each in alike if each.name.partition(".")[2] == spec.name.partition(".")[2]]
+        differences |= min((_differences(model, spec) for model in namesakes or alike), key=len, default={"the code"})
+    return sorted(differences)
+
+
+def without_build(spec: WorkloadSpec) -> WorkloadSpec:
+    """Return a promoted specification that keeps its code and its installed packages, and is built again."""
+    if spec.code is None:
+        return spec
+    return replace(spec, code=replace(spec.code, pinned=tuple(pin for pin in spec.code.pinned if pin.kind != BUILD)))
+
+
+def _differences(model: WorkloadSpec, spec: WorkloadSpec) -> set[str]:
+    if model.build != spec.build:
+        return {"the build command"}
+    old, new = _literals(model), _literals(spec)
+    has_servers = any(each.uses or each.bucket for each in (model, spec))
+    if model.build_variables is None or spec.build_variables is None:
+        names = old.keys() | new.keys()
+        found = {"the variables of uses and bucket"} if has_servers else set()
+    else:
+        names = {*model.build_variables, *spec.build_variables} - {"LOGGOS_COMMIT"}  # The commit is promoted too.
+        found = set()
+    # A listed variable that neither sets may come from `uses` or `bucket`.
+    is_equal = {name: old.get(name) is not None and old.get(name) == new.get(name) for name in names}
+    is_unset = {name: name not in old and name not in new and not has_servers for name in names}
+    return found | {name for name in names if not (is_equal[name] or is_unset[name])}
+
+
+def _literals(spec: WorkloadSpec) -> dict[str, str | None]:
+    """Return a workload's variables. A secret, or a value with a reference, is None: each application has its own."""
+    variables = {name: None if REFERENCE.search(value) else value for name, value in own_variables(spec)}
+    secrets = (secret.variable or secret.name.removeprefix(prefix_of(spec.application)) for secret in spec.secrets)
+    return variables | {name: None for name in secrets if not name.startswith(INSTALLER_PREFIX)}

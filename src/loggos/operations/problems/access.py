@@ -1,0 +1,49 @@
+"""The problems of workloads that have unintended access: by an outdated secret, or by production's settings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from loggos.fleet.api.workload_rows import WorkloadRows
+from loggos.fleet.rules.access_variables import own_names
+from loggos.fleet.rules.outdated_secrets import describe_outdated, outdated_advice
+from loggos.fleet.rules.shared_access import outside_access
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.tables import FleetTables
+from loggos.operations.problems.grouping import Found
+from loggos.operations.problems.kinds import problem
+from loggos.operations.problems.wording import named_link
+
+
+def secret_problems(rows: WorkloadRows) -> Iterator[Found]:
+    """Yield a problem if a workload runs with other secrets than the stored ones."""
+    if rows.outdated:
+        application = rows.spec.application
+        what = f"Workload {rows.name} runs with outdated secrets"
+        cause = describe_outdated(rows.outdated, application)
+        link = named_link("services" if rows.is_service else "tasks", rows.name)
+        yield Found(problem("secret_outdated", rows.name, what, cause, outdated_advice(application), link))
+
+
+def environment_problems(fleet: FleetTables) -> Iterator[Found]:
+    """Yield a problem for each environment that was deployed without a check of what it inherits, and shares access."""
+    for application in fleet.applications:
+        name, environment = application.name, application.environment
+        if environment is None or application.is_stopped or 0 < environment.separated_since <= application.good:
+            continue
+        if shared := _shared_access(_running(fleet, name), _running(fleet, environment.base)):
+            option = f"--env {environment.name}" + (f" --preview {environment.branch}" if environment.branch else "")
+            what = f"The {environment.label} has inherited access from {environment.base}"
+            cause = f"Both have {', '.join(shared)}"
+            remedy = f"Run `loggos fleet apply {option}`, which names the keys to set under [env.{environment.name}]"
+            yield Found(problem("environment_shares_access", name, what, cause, remedy, f"/applications/show?name={name}"))
+
+
+def _running(fleet: FleetTables, application: str) -> list[WorkloadSpec]:
+    return [fleet.spec_of(row) for row in fleet.workloads_of(application) if not row.is_removed and not row.idle_ms]
+
+
+def _shared_access(specs: list[WorkloadSpec], base: list[WorkloadSpec]) -> list[str]:
+    own = own_names(specs)
+    of_base = {access for spec in base for access in outside_access(spec, own)}
+    return sorted({access.what for spec in specs for access in outside_access(spec, own) if access in of_base})
