@@ -12,6 +12,7 @@ from loggos.fleet.fleet_file.reader import parse_fleet_file
 from loggos.fleet.specs.levels import ACCESS_LEVEL
 from loggos.fleet.specs.workloads import Code, Pinned
 from loggos.fleet.state.applications import ChangeSecrets
+from loggos.fleet.state.artifacts import Artifact, binding_of
 from loggos.operations.problems.access import environment_problems
 from tests.fleet.api.test_lent_rights import call
 from tests.fleet.api.test_reverts import ADMIN, SETTLE
@@ -156,3 +157,21 @@ def test_a_build_is_promoted_only_if_the_target_would_give_it_the_same(keys, ove
     pinned = world.machine.spec_of(world.workload(f"{target.application}.web")).code.pinned
     assert pinned == (PINS[1:] if reason else PINS)
     assert any(f"again, because these may differ: {reason}." in each for each in submission.warnings) == bool(reason)
+
+
+@pytest.mark.parametrize("variable", ["SITE", "KEY"])
+def test_a_build_that_an_earlier_release_promoted_is_a_problem_and_does_not_return(variable):
+    world = Environments(1)
+    world.do(ChangeSecrets("shop", (("shop.KEY", b"1"),)))
+    world.submit(read(SITE, application='build = "make"'))
+    (task,) = world.open("shop-staging.web")
+    made = Artifact("shop-staging", BUILD, "inputs", "linux", task=task.id, sha256="b" * 64)
+    world.machine.artifacts.put(replace(made, bindings=(binding_of(world.machine.revisions[task.workload, 1]),)))
+    production = read(SITE, choice=None, application='build = "make"')
+    world.submit(production, replace(CODE, pinned=(replace(PINS[0], variables=(variable,)),)))
+    (problem,) = world.problems()
+    assert problem.subject == "shop" and f"values of {variable}," in problem.cause
+    world.submit(production, Code("c" * 64))
+    assert world.problems() == []
+    call(world, ADMIN, "app.revert", application="shop")
+    assert world.machine.spec_of(world.workload("shop.web")).code == CODE

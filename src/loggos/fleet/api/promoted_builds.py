@@ -14,6 +14,8 @@ from loggos.fleet.code.request import BUILD
 from loggos.fleet.specs.uses import REFERENCE, own_variables
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.applications import INSTALLER_PREFIX, prefix_of
+from loggos.fleet.state.artifacts import kept_bindings
+from loggos.fleet.state.tables import FleetTables
 
 
 def build_differences(source: Sequence[WorkloadSpec], target: Sequence[WorkloadSpec]) -> list[str]:
@@ -26,6 +28,22 @@ def build_differences(source: Sequence[WorkloadSpec], target: Sequence[WorkloadS
         namesakes = [each for each in alike if each.name.partition(".")[2] == spec.name.partition(".")[2]]
         differences |= min((_differences(model, spec) for model in namesakes or alike), key=len, default={"the code"})
     return sorted(differences)
+
+
+def foreign_variables(tables: FleetTables, spec: WorkloadSpec) -> list[str]:
+    """Return the variables for which a pinned build got another application's values, as earlier releases of Loggos allowed.
+
+    A value of `env` can be compared only while the revision for which the build was made is kept.
+    """
+    own = _literals(spec)
+    names = set()
+    for pin in spec.code.pinned if spec.code else ():
+        rows = [row for row in (tables.artifacts if pin.variables else ()) if row.sha256 == pin.sha256 and row.task]
+        builders = [tables.revisions[binding[:2]].spec for row in rows for binding in kept_bindings(tables, row)]
+        names |= {name for name in pin.variables if name in own and own[name] is None}
+        for theirs in map(_literals, builders):
+            names |= {name for name in pin.variables if own.get(name, "") != theirs.get(name, "")}
+    return sorted(names)
 
 
 def without_build(spec: WorkloadSpec) -> WorkloadSpec:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from loggos.base.state_machine import Command
+from loggos.fleet.api.promoted_builds import foreign_variables, without_build
 from loggos.fleet.managed.registry import is_database
 from loggos.fleet.rules.releases import (
     intended_release,
@@ -89,6 +90,9 @@ def _release_plan(machine: FleetStateMachine, application: Application, target: 
         secrets = {secret: version for secret, version in secrets.items() if secret not in needed}
     versions = {secret: version for secret, version in sorted((versions | secrets).items()) if version}
     specs = [with_current_secrets(spec, versions) for spec in specs]
+    if options.access != "old" and any(foreign_variables(machine, spec) for spec in specs):
+        kept += [Kept(spec.name, "promoted build") for spec in specs if spec != without_build(spec)]
+        specs = [without_build(spec) for spec in specs]
     revisions = [replace(machine.revisions[member], spec=spec) for member, spec in zip(target.members, specs, strict=True)]
     kept_secrets = [each.removeprefix(prefix_of(name)) for each in secrets_to_restore(machine, target) if each not in secrets]
     return RevertPlan(target.number, revisions, kept, kept_secrets, secrets)

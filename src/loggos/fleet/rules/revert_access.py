@@ -174,19 +174,6 @@ def _with_variables(old: WorkloadSpec, present: dict[str, str], names: Collectio
     return old if variables == dict(old.environment) else replace(old, environment=tuple(sorted(variables.items())))
 
 
-def _volume_backups(old: WorkloadSpec, comparison: Comparison) -> Narrowed:
-    """Keep backing up a volume, since turning that off deletes its copy."""
-    present = comparison.namesake(old)
-    backed_up = {volume.name: volume for volume in (present.volumes if present else ()) if volume.is_backed_up}
-    volumes = (
-        replace(backed_up[volume.name], size_mib=volume.size_mib, path=volume.path)
-        if volume.name in backed_up and not volume.is_backed_up
-        else volume
-        for volume in old.volumes
-    )
-    return Narrowed(replace(old, volumes=tuple(volumes)))
-
-
 def _https(old: WorkloadSpec, comparison: Comparison) -> Narrowed:
     """Keep the proxy's certificates, and the ports and the redirect that go with them."""
     present = comparison.namesake(old)
@@ -230,7 +217,6 @@ _RULES: Final[dict[str, Callable[[WorkloadSpec, Comparison], Narrowed]]] = {
     "bucket_url": _bucket_url,
     "bucket_public": _bucket_public,
     "env": _variables,
-    "volume backups": _volume_backups,
     "HTTPS": _https,
     "trusted_proxies": _trusted_proxies,
     "all_interfaces": _all_interfaces,

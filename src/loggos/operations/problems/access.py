@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from loggos.fleet.api.promoted_builds import foreign_variables
 from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.rules.access_variables import own_names
 from loggos.fleet.rules.outdated_secrets import describe_outdated, outdated_advice
@@ -26,17 +27,23 @@ def secret_problems(rows: WorkloadRows) -> Iterator[Found]:
 
 
 def environment_problems(fleet: FleetTables) -> Iterator[Found]:
-    """Yield a problem for each environment that was deployed without a check of what it inherits, and shares access."""
-    for application in fleet.applications:
+    """Yield a problem for each application that an earlier release of Loggos has given another's build or access."""
+    for application in (each for each in fleet.applications if not each.is_stopped):
         name, environment = application.name, application.environment
-        if environment is None or application.is_stopped or 0 < environment.separated_since <= application.good:
+        link = f"/applications/show?name={name}"
+        if variables := sorted({each for spec in _running(fleet, name) for each in foreign_variables(fleet, spec)}):
+            what = f"Application {name} runs a build that was made for another environment"
+            cause = f"The promoted build got that environment's values of {', '.join(variables)}, and may contain them"
+            yield Found(problem("environment_shares_access", name, what, cause, "Promote or apply the application again", link))
+            continue
+        if environment is None or 0 < environment.separated_since <= application.good:
             continue
         if shared := _shared_access(_running(fleet, name), _running(fleet, environment.base)):
             option = f"--env {environment.name}" + (f" --preview {environment.branch}" if environment.branch else "")
             what = f"The {environment.label} has inherited access from {environment.base}"
             cause = f"Both have {', '.join(shared)}"
             remedy = f"Run `loggos fleet apply {option}`, which names the keys to set under [env.{environment.name}]"
-            yield Found(problem("environment_shares_access", name, what, cause, remedy, f"/applications/show?name={name}"))
+            yield Found(problem("environment_shares_access", name, what, cause, remedy, link))
 
 
 def _running(fleet: FleetTables, application: str) -> list[WorkloadSpec]:
