@@ -87,3 +87,9 @@ def test_the_exit_code_says_whether_a_file_is_erased(secured):
 def test_a_malformed_key_is_refused_without_being_shown(secured):
     line = error_line("erase", "key", "topic", "not-hex", "--hex", "--profile", secured.admin_path, code=2)
     assert "not hexadecimal" in line and "not-hex" not in line
+
+
+@pytest.mark.parametrize("saved", [b"customer-42\r\n", "customer-42\n".encode("utf-8-sig"), "customer-42".encode("utf-16")])
+def test_a_key_as_windows_saves_it_is_not_taken_for_another_key(saved, secured):
+    words = ["erase", "key", "topic", "-", "--yes", "--profile", secured.admin_path]
+    assert b"byte-order mark or ends with a carriage return" in loggos(*words, stdin=saved, code=2).stderr

@@ -313,11 +313,11 @@ def test_the_other_servers_may_need_tls(server, tmp_path):
         assert loggos_json(*words, f"admin:{profile.secret}")["created"] == 1
 
 
-def test_open_ancestors_are_named(server, capsys):
+def test_missing_ancestors_get_the_acl_of_the_root(server):
     with side(server("other")) as source, side(server("loggos")) as target:
+        source.zk.set_acls("/", ALICE)
         mirror(source.endpoint, replace(target.endpoint, root=f"{target.root}/teams/app"))
-    (warning,) = (line for line in capsys.readouterr().out.splitlines() if "open to everyone" in line)
-    assert f"{target.root}/teams " in warning
+        assert target.zk.get_acls("/teams")[0] == ALICE
 
 
 def test_the_tables_and_jobs_of_the_target_are_mirrored_only_by_name(server):

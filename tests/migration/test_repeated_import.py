@@ -111,10 +111,13 @@ def test_the_higher_zxid_survives_an_interrupted_import(data: Path, older: Files
     write(newer, data)
 
 
-def test_a_damaged_record_is_replaced_with_a_warning(data: Path, newer: Files) -> None:
+def test_a_damaged_record_is_replaced_only_once_it_is_deleted(data: Path, newer: Files) -> None:
     write(newer, data)
     (data / RECORD).write_bytes(b'{"data_dir": "\xff')
-    assert any(RECORD in warning for warning in write(newer, data))
+    with pytest.raises(ConfigError, match=r"is damaged.*delete that file"):
+        write(newer, data)
+    (data / RECORD).unlink()
+    write(newer, data)
 
 
 @pytest.mark.process

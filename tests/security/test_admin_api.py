@@ -83,6 +83,14 @@ def test_a_rotated_secret_overlaps_until_the_old_one_is_retired(secured):
     assert status_of(new, "users/list") == 401
 
 
+def test_the_name_of_a_removed_user_is_reused_only_on_request(secured):
+    for _ in range(2):
+        secured.api.call("users/add", name="leaver", reuse_name=True)
+        secured.api.call("users/remove", name="leaver")
+        with pytest.raises(AdminError, match=r"would own its files.*--reuse-name"):
+            secured.api.call("users/add", name="leaver")
+
+
 def test_secrets_are_only_in_the_profile(secured):
     user = secured.add_user("discreet")
     assert status_of(replace(user, user=user.secret, secret="discreet"), "users/list") == 401  # swapped by mistake

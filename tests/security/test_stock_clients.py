@@ -232,11 +232,12 @@ def test_it_works_signed_in_and_is_rejected_without_credentials(row, secured, tm
     assert profile.secret not in secured.log()
 
 
-def test_it_warns_of_a_certificate_that_the_client_will_not_accept_and_of_a_readable_secret(secured, tmp_path):
+def test_it_warns_of_a_certificate_that_the_client_will_not_accept_and_protects_its_output(secured, tmp_path):
     replace(secured.admin, ca=create_authority("other", 1_700_000_000).certificate).save(tmp_path / "profile")
     with (tmp_path / "settings").open("w") as output:
         (tmp_path / "settings").chmod(0o644)
         command = [*LOGGOS, "client-config", "kazoo", "--profile", tmp_path / "profile"]
         done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, env=environment(), text=True, check=True)
     certificate, mode = done.stderr.splitlines()
-    assert "will not accept the certificate" in certificate and "chmod o=" in mode
+    assert "will not accept the certificate" in certificate and "only its owner" in mode
+    assert (tmp_path / "settings").stat().st_mode & 0o777 == 0o600

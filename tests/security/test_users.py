@@ -6,6 +6,7 @@ import pytest
 from hypothesis import strategies as st
 
 from loggos.base.errors import ConfigError
+from loggos.base.ids import Index, Stamps
 from loggos.base.steps import run_steps
 from loggos.client.grants import grants_still_allow, grants_to_revoke, make_grants
 from loggos.runtime.access import SimulatedSecrets
@@ -116,6 +117,16 @@ def test_a_change_closes_exactly_the_connections_that_it_affects():
     site.run(Enforce())
     site.run(RemoveUser("a"))
     assert site.closed == ["a", "b", "", "a"]
+
+
+def test_the_names_of_removed_users_are_kept_from_level_9_and_closed_to_kafkas_tools():
+    earlier = UsersStateMachine()
+    for index, command in enumerate((AddUser("a", (), credential(b"1")), RemoveUser("a")), 1):
+        earlier.apply(Index(index), Stamps(0, 0, 8), command.encoded(), True)
+    assert list(earlier.snapshot()) == []
+    site = UserDirectory()
+    site.run(AddUser("a", (), credential(b"1")), RemoveUser("a"))
+    assert "--reuse-name" in site.run(AlterScram("a", (ScramVerifier("SCRAM-SHA-256", b"", 4096, b"", b""),)))
 
 
 def test_an_installed_snapshot_closes_outdated_connections():

@@ -37,7 +37,7 @@ from loggos.cli.framework import (
     command_group,
     consensus_option,
 )
-from loggos.cli.partial_restore import AsOption, PathOption, TableOption, TopicOption, restore_selection, select
+from loggos.cli.partial_restore import AsOption, PathOption, RepublishOption, TableOption, TopicOption, restore_selection, select
 from loggos.cli.passphrase import PassphraseFileOption, UnencryptedOption, backup_passphrase, open_repository
 from loggos.cli.restore_source import LatestOption, RehearsalOption, RestoreSource, SavedSecretsOption, WithoutSecretsOption
 from loggos.cli.tables import show
@@ -265,6 +265,7 @@ def restore(
     path: PathOption = None,
     table: TableOption = None,
     target: AsOption = None,
+    republish: RepublishOption = False,
     cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
@@ -286,7 +287,7 @@ def restore(
         with working() as progress:
             repository = open_repository(url, passphrase_file)
             backup = BackupReader(repository, repository.manifest(name), progress)
-            output = restore_selection(backup, selection, cluster, as_json=as_json)
+            output = restore_selection(backup, selection, cluster, as_json=as_json, republish=republish)
         print(output)
         return
     if as_json:

@@ -328,8 +328,20 @@ def client_config(
         warn(f"this node is behind NAT, so the settings name it as {host}: for a client elsewhere, run the command there")
     if loaded.ssh:
         warn("this client does not use the profile's ssh: outside the nodes' network, it needs a VPN")
+    if name != "hadoop":  # whose settings only name files
+        _protect_output()
     print(settings)
-    with suppress(OSError):
+
+
+def _protect_output() -> None:
+    """Take other users' access away from the file to which standard output is redirected. Raises ConfigError."""
+    try:
         mode = os.fstat(sys.stdout.fileno()).st_mode
-        if stat.S_ISREG(mode) and mode & stat.S_IROTH and name != "hadoop":
-            warn("every user of this machine can read the secret in the output file: run `chmod o=` on it")
+    except OSError:
+        return
+    if stat.S_ISREG(mode) and mode & stat.S_IROTH:
+        try:
+            os.fchmod(sys.stdout.fileno(), stat.S_IMODE(mode) & stat.S_IRWXU)
+        except OSError:
+            raise ConfigError("every user of this machine could read the secret in the output file: `chmod o=` it") from None
+        warn("the output file holds a secret, so only its owner may read it from now on")

@@ -17,6 +17,7 @@ from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.framework import JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
+from loggos.lib.tabular.encoding import encoding_of
 from loggos.protocols.api.erasure import ERASE_FILE, ERASE_FIND, ERASE_KEY, ERASE_LOGS, Erasure, Remnant
 from loggos.protocols.api.members import MEMBERS_LIST
 
@@ -133,6 +134,9 @@ def _read_key(argument: str, *, is_hex: bool) -> bytes:
     text = sys.stdin.buffer.read(limit).removesuffix(b"\n") if argument == "-" else os.fsencode(argument)
     if argument == "-" and not text:
         raise ConfigError('standard input is empty: write the key to it, or give "" as KEY to erase the empty key')
+    if argument == "-" and not is_hex and (text.endswith(b"\r") or encoding_of(text)[1]):
+        # Such a key would match no record, and the command would report that no node holds it.
+        raise ConfigError("the key has a byte-order mark or ends with a carriage return: remove that, or give the key with --hex")
     if len(text) > KEY_BYTES_MAX * (2 if is_hex else 1):
         raise ConfigError(f"the key is longer than {KEY_BYTES_MAX} bytes, which is the most that can be erased")
     try:

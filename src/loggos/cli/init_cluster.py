@@ -27,7 +27,8 @@ from loggos.local.exposure import describe_exposure, public_hosts
 from loggos.local.first_start import issue_credentials, running_node, wait_for_exit
 from loggos.local.founder import prepare_founder
 from loggos.local.host_address import read_interfaces
-from loggos.local.installation import check_installable, configure_for_systemd
+from loggos.local.installation import SYSTEM_UNITS, check_installable, configure_for_systemd
+from loggos.local.installed_node import check_firewall_program
 from loggos.local.node_files import INIT_PENDING, NodeFiles
 from loggos.local.node_settings import MachineOptions, validated
 from loggos.local.reconfiguration import update_config
@@ -59,6 +60,8 @@ class StartOptions:
         """Raise ConfigError if the node cannot be started as requested. Changes nothing."""
         if self.has_unit:
             check_installable(files.config, files.data, self.units, starts=self.install)
+            if self.units is None and not self.no_firewall:
+                check_firewall_program(files, SYSTEM_UNITS)
         elif files.is_configured and lock_holders(str(files.data)):
             config = validated(read(files.config), files)
             hint = "see `loggos members ls`, or stop the node first to change its settings"

@@ -27,6 +27,9 @@ PathOption = Annotated[
 ]
 TableOption = Annotated[str | None, Option("--table", metavar="NAME", help="Restore this table into the running cluster")]
 AsOption = Annotated[str | None, Option("--as", metavar="NAME", help="Name or path of the copy, which must not exist")]
+RepublishOption = Annotated[
+    bool, Option("--republish", help="With --path, let the backup's bucket policy and ACLs make objects public again")
+]
 
 
 class Selection(NamedTuple):
@@ -52,7 +55,9 @@ def select(target: str | None, *, is_whole: bool, **sources: str | None) -> Sele
     return Selection(kind, name, target)
 
 
-def restore_selection(backup: BackupReader, selection: Selection, cluster: ClusterChoice, *, as_json: bool) -> str:
+def restore_selection(
+    backup: BackupReader, selection: Selection, cluster: ClusterChoice, *, as_json: bool, republish: bool = False
+) -> str:
     """Restore the selection into the cluster, and return the text to print."""
     kind, source, target = selection
     managed = cluster.managed
@@ -60,7 +65,7 @@ def restore_selection(backup: BackupReader, selection: Selection, cluster: Clust
         admin = AdminOptions(managed, Path(managed.profile_path) if managed.profile_path else None)
         result = _restore_topic(backup, selection, managed, admin.client())
     else:
-        result = _restore_files(backup, selection, managed)
+        result = _restore_files(backup, selection, managed, republish=republish)
     if as_json:
         return json.dumps({"backup": backup.manifest.name, **selection._asdict(), **result})
     counts = ", ".join(f"{key}: {value:,}" for key, value in result.items() if isinstance(value, int))
@@ -81,7 +86,7 @@ def _restore_topic(backup: BackupReader, selection: Selection, cluster: ClusterC
     return {"records": records, "partitions": [each._asdict() for each in partitions], "notes": notes}
 
 
-def _restore_files(backup: BackupReader, selection: Selection, cluster: ClusterChoice) -> dict[str, Any]:
+def _restore_files(backup: BackupReader, selection: Selection, cluster: ClusterChoice, *, republish: bool) -> dict[str, Any]:
     from loggos.analytics.tables.pointers import Pointers
     from loggos.backups.partial_restore.files import restore_path
     from loggos.client.cluster import connect
@@ -90,7 +95,7 @@ def _restore_files(backup: BackupReader, selection: Selection, cluster: ClusterC
     try:
         with connect(cluster.hosts, profile=cluster.profile) as client:
             if selection.kind == "path":
-                return restore_path(backup, client.fs, selection.source, selection.target)._asdict()
+                return restore_path(backup, client.fs, selection.source, selection.target, republish=republish)._asdict()
             from loggos.backups.partial_restore.tables import restore_table
 
             return restore_table(backup, Pointers(client), selection.source, selection.target)._asdict()

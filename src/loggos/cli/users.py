@@ -35,7 +35,16 @@ Output = Annotated[Path | None, Option("--output", "-o", metavar="FILE", help="T
 
 @user_app.command()
 @cluster_rules("prefers_profile")
-def add(admin: AdminOptions, name: UserName, roles: Roles = None, output: Output = None, as_json: JsonOption = False) -> None:
+def add(
+    admin: AdminOptions,
+    name: UserName,
+    roles: Roles = None,
+    output: Output = None,
+    as_json: JsonOption = False,
+    reuse_name: Annotated[
+        bool, Option("--reuse-name", help="Allow the name of a removed user, whose files and znode ACLs then apply to this one")
+    ] = False,
+) -> None:
     """Add a user, and write its profile.
 
     The profile holds the only copy of the user's secret. The user can do nothing until it gets a grant.
@@ -47,7 +56,8 @@ def add(admin: AdminOptions, name: UserName, roles: Roles = None, output: Output
     if os.path.lexists(path):
         raise ConfigError(f"{path} already exists: name another file with --output")
     blank = _blank_profile(api, name, path)
-    replace(blank, secret=api.send(USERS_ADD(name=name, roles=tuple(roles or ())))["secret"]).save(path.resolve())
+    added = api.send(USERS_ADD(name=name, roles=tuple(roles or ()), reuse_name=reuse_name))
+    replace(blank, secret=added["secret"]).save(path.resolve())
     _report(name, path, as_json)
     if api.profile is not None and api.profile.ssh:
         warn(f'{path} lacks your key ssh: outside the private network, its user adds a line such as ssh = "USER@MACHINE"')

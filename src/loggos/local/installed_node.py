@@ -23,6 +23,7 @@ from loggos.host.child import lock_holders
 from loggos.local import installation
 from loggos.local.backup_folder import close_all_to_node
 from loggos.local.firewall.inputs import SETTINGS_FILE, Settings, read_settings
+from loggos.local.firewall.rules import find_nft
 from loggos.local.firewall.unit import apply_settings
 from loggos.local.node_files import NodeFiles
 from loggos.local.node_settings import as_seen_locally, validated
@@ -87,6 +88,16 @@ def restart_in_turn(files: NodeFiles, units: Units, directory: Path, warn: Calla
     """Restart a node whose turn the caller holds, and return whether a trial task has run. Raises OperationError."""
     _set_up_firewall(files, directory, starts=True)
     return _restart(units, directory, warn, keeps_tasks=keep_tasks)
+
+
+def check_firewall_program(files: NodeFiles, directory: Path, find: Callable[[], str | None] = find_nft) -> None:
+    """Raise ConfigError if a first installation into the unit directory `directory` would get a firewall that cannot run."""
+    settings = read_settings(files.directory) or Settings(is_on=None)
+    if not (directory / NODE).exists() and settings.is_on is not False and find() is None:
+        raise ConfigError(
+            "the program nft is missing, so every machine could reach the ports of tasks and databases: "
+            "install the package nftables, or add --no-firewall if another firewall closes those ports"
+        )
 
 
 def _set_up_firewall(files: NodeFiles, directory: Path, *, starts: bool, no_firewall: bool = False) -> None:

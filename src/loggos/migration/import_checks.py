@@ -83,15 +83,17 @@ def check_configuration(config: NodeConfig) -> None:
             raise ConfigError(f"the import is for {what} {written!r}, not {configured!r}: import again with this configuration")
 
 
-def check_replacement(data: Path, record: ImportRecord, warn: Callable[[str], None]) -> None:
+def check_replacement(data: Path, record: ImportRecord) -> None:
     """Raise ConfigError if the earlier import in a data directory may have writes that the import of `record` lacks."""
     if not (data / RECORD).exists():
         return
     try:
         earlier = read_record(data)
     except ConfigError:
-        warn(f"cannot read {data / RECORD}, so this import is not compared with the earlier one, which may be newer")
-        return
+        raise ConfigError(
+            f"{data / RECORD} is damaged, so this import cannot be compared with the earlier one, which may be newer. "
+            "To discard the earlier import, with all writes that only it has, delete that file and import again"
+        ) from None
     if _is_other_ensemble(earlier, record):
         problem = "seems to be of another ensemble"
     elif earlier.offer.zxid > record.offer.zxid:

@@ -80,7 +80,7 @@ def pending_identity(data: Path) -> identity.Identity | None:
     try:
         return identity.decode(path.read_bytes()) if os.path.exists(path) else None
     except (OSError, DamageError) as error:
-        raise ConfigError(f"cannot read {path}: {error}: run `loggos import zookeeper` again") from None
+        raise ConfigError(f"cannot read {path}: {error}: delete it, and run `loggos import zookeeper` again") from None
 
 
 def check_no_unused_import(directory: Path) -> None:
@@ -98,4 +98,4 @@ def read_record(data: Path) -> ImportRecord:
         text = decode_text((data / RECORD).read_bytes(), RECORD)  # an operator may have edited it
         return msgspec.json.decode(text, type=ImportRecord)
     except (OSError, ValueError, InputError, msgspec.DecodeError) as error:
-        raise ConfigError(f"cannot read {data / RECORD}: {error}: run `loggos import zookeeper` again") from None
+        raise ConfigError(f"cannot read {data / RECORD}: {error}: delete it, and run `loggos import zookeeper` again") from None

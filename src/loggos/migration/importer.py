@@ -130,7 +130,7 @@ class Import:
     def check(self, config: NodeConfig) -> None:
         """Raise ConfigError if the node cannot take this import, or has an earlier one that this must not replace."""
         check_target(self._source, config)
-        check_replacement(Path(config.data), self._record, self._warn)
+        check_replacement(Path(config.data), self._record)
 
     def write(self, config: NodeConfig, imports_required: int = 0, replaces_server: bool = False) -> None:
         """Write and verify the import, in place of an earlier one that no cluster has started from.

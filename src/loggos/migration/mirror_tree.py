@@ -235,13 +235,12 @@ class RemoteTree:
         return set((await self._call(codec.OP_GET_CHILDREN, self._path(path) + bytes([self.watches_each_znode]))).strings())
 
     async def create(self, path: bytes, data: bytes | None, acl: AclList) -> None:
-        """Create a persistent znode. For the root, also create its missing ancestors, empty and open."""
+        """Create a persistent znode. For the root, also create its missing ancestors, empty and with the same ACL."""
         if not path:
             for ancestor in self._lineage()[:-1]:
                 if not await self._exists(ancestor):
-                    what = f"creating the missing ancestor {ancestor.decode()} on the {self.side}, empty and open to everyone"
-                    self._warn(f"{what}. Set its ACL if not every client may create and delete its children")
-                    await self._call(codec.OP_CREATE, _create_request(ancestor))
+                    # With an open ACL, any client could delete the root or take its place.
+                    await self._call(codec.OP_CREATE, _create_request(ancestor, b"", acl))
         await self._call(codec.OP_CREATE, _create_request(self.absolute(path), data, acl))
 
     async def set_data(self, path: bytes, data: bytes | None, version: int) -> None:

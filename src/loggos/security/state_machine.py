@@ -34,6 +34,8 @@ from loggos.security.task_logins import READ_OPERATIONS, WORKLOAD_SUFFIX, TaskLo
 USERS: Final = 5  # the state machine's id
 NODE_USER: Final = "loggos-node"  # a built-in administrator, whose secret is derived from a node's secrets directory
 USERS_MAX: Final = 10_000
+FORMER_USERS_LEVEL: Final = 9
+FORMER_USERS_MAX: Final = 100_000  # a few megabytes; the names of users that are removed beyond that are not kept
 ROLES_PER_USER_MAX: Final = 64
 CREDENTIALS_PER_USER_MAX: Final = 8
 GRANTS_MAX: Final = 100_000
@@ -51,6 +53,12 @@ class User(Record, frozen=True):
     name: str
     roles: tuple[str, ...] = ()
     credentials: tuple[Credential, ...] = ()
+
+
+class FormerUser(Record, frozen=True):
+    """The stored name of a removed user. Files and znode ACLs may still name it, so a later user would inherit their access."""
+
+    name: str
 
 
 class Switch(Record, frozen=True):
@@ -141,8 +149,10 @@ class UsersStateMachine(TableStateMachine):
         self.join_tokens = JoinTokens()
         self.task_logins = TaskLogins()
         self.access_keys = AccessKeys(self.task_logins, self._require)
+        self.former_users: Table[str, FormerUser] = Table(FormerUser, lambda user: user.name)
+        logins = (self.join_tokens.table, self.task_logins.table, self.access_keys.table)
         super().__init__(
-            (self.users, self.grants, self.switches, self.join_tokens.table, self.task_logins.table, self.access_keys.table),
+            (self.users, self.grants, self.switches, *logins, self.former_users),
             {
                 AddUser: self._add_user,
                 RemoveUser: self._remove_user,
@@ -236,11 +246,15 @@ class UsersStateMachine(TableStateMachine):
             raise CommandRejectedError(f"user {command.name} already exists: `loggos user rotate` gives it another secret")
         self._check_may_add(command.name)
         self.users.put(User(command.name, _checked_roles(command.roles), (_dated(command.credential, index, stamps),)))
+        if command.name in self.former_users:
+            self.former_users.drop(command.name)
         return 0
 
     def _remove_user(self, command: RemoveUser, index: Index, stamps: Stamps) -> int:
         self._check_not_last_admin(self._require(command.name))
         self.users.drop(command.name)
+        if stamps.level >= FORMER_USERS_LEVEL and len(self.former_users) < FORMER_USERS_MAX:
+            self.former_users.put(FormerUser(command.name))
         self.task_logins.forget_submitter(command.name)
         self.access_keys.forget_user(command.name)
         self.emit(UserRemoved(command.name))
@@ -293,6 +307,8 @@ class UsersStateMachine(TableStateMachine):
         user = self.users.get(command.name)
         if user is None:
             self._check_may_add(command.name)
+            if command.name in self.former_users:
+                raise CommandRejectedError(former_name_refusal(command.name))
             user = User(command.name)
         present = {verifier.mechanism for credential in user.credentials for verifier in credential.scram}
         if not present.issuperset(command.delete):
@@ -333,6 +349,14 @@ class UsersStateMachine(TableStateMachine):
     def _check_not_last_admin(self, user: User) -> None:
         if ADMIN_ROLE in user.roles and self._by_admin.count(True) == 1:
             raise CommandRejectedError(f"{user.name} is the only user with the role {ADMIN_ROLE}: add another one first")
+
+
+def former_name_refusal(name: str) -> str:
+    """Return why a user with the name of a removed one is not added."""
+    return (
+        f"a removed user had the name {name}, so this user would own its files and match its znode ACLs: choose another name, "
+        f"or run `loggos user add {name} --reuse-name` if it is the same person or program"
+    )
 
 
 def check_grant(grant: Grant) -> None:

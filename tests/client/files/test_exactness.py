@@ -190,6 +190,16 @@ def test_mirror_replaces_a_file_by_a_folder_and_reports_odd_names(fs, file_serve
     assert fs.find(top) == [f"{top}/x/f", f"{top}/y"]
 
 
+def test_put_does_not_leave_out_a_linked_folder_in_silence(fs, top, tmp_path):
+    (tmp_path / "photos").mkdir()
+    (tmp_path / "photos/a").write_text("a")
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/photos").symlink_to(tmp_path / "photos")
+    with pytest.raises(OSError, match=r"would arrive empty.*site/photos"):
+        fs.put(str(tmp_path / "site"), f"{top}/site", recursive=True)
+    assert not fs.exists(f"{top}/site")
+
+
 def test_put_reports_odd_names_and_copies_the_rest(fs, file_server, top, tmp_path, capsys):
     for name in (b"caf\xe9", b"red\x1b", b"z"):
         (tmp_path / os.fsdecode(name)).touch()

@@ -2,7 +2,11 @@
 
 from types import SimpleNamespace
 
-from loggos.backups.partial_restore.files import restore_path
+import pytest
+from msgspec.structs import replace
+
+from loggos.backups.partial_restore.files import restore_path, set_attributes
+from loggos.base.errors import ConfigError
 from loggos.files.commands import MakeDirectories, SetPublicPrefixes
 from loggos.files.namespace import object_metadata as stored
 from loggos.files.objects.public import Rules, encode_prefixes
@@ -63,28 +67,46 @@ class RecordingClient:
         self.set("RENAME", old, destination=new)
 
 
-async def restore(play, machine, path, target):
+async def restore(play, machine, path, target, **options):
     backup = SimpleNamespace(load=lambda empty: machine, manifest=SimpleNamespace(blocks=()))
-    restore_path(backup, client := RecordingClient(), path, target)
-    for op, each, options in client.requests:
-        if "body" in options:
-            await play.do("PUT", each, op, b"".join(options["body"].pieces()))
+    restore_path(backup, client := RecordingClient(), path, target, **options)
+    for op, each, sent in client.requests:
+        if "body" in sent:
+            await play.do("PUT", each, op, b"".join(sent["body"].pieces()))
         else:
-            await play.do("PUT", each, op, **options)
+            await play.do("PUT", each, op, **sent)
 
 
 @s3_story()
-async def test_a_restored_bucket_is_public_only_under_its_own_name(play):
+async def test_a_restored_bucket_is_public_only_on_request_and_under_its_own_name(play):
     await play.ok("PUT", "/box/a", headers=PUBLIC)
     await play.ok("PUT", "/box?acl", headers=PUBLIC)
     await play.ok("PUT", "/box?policy", policy(statement()))
     backup = backup_with_bucket(xattrs := play.machine.public.directory("box").xattrs)
     await play.do("DELETE", "/box", "DELETE", recursive="true")
-    await restore(play, backup, "/box", "/box")
+    with pytest.raises(ConfigError, match=r"the bucket's policy in the backup .* --republish"):
+        await restore(play, backup, "/box", "/box")
+    await restore(play, backup, "/box", "/box", republish=True)
     assert dict(play.machine.public.directory("box").xattrs) == dict(xattrs)
     assert (await visit(play, "/box")).status == 200
     await restore(play, backup, "/box", "/copy")
     assert (await visit(play, "/copy")).error == DENIED
+
+
+@s3_story()
+async def test_an_object_whose_acl_was_public_is_not_restored_in_passing(play):
+    await play.ok("PUT", "/box/reports/a", headers=PUBLIC)
+    for path in ("/box", "/box/reports", "/box/reports/a"):
+        with pytest.raises(ConfigError, match="the ACL of /box/reports/a"):
+            await restore(play, play.machine, path, path)
+
+
+@s3_story()
+async def test_the_age_of_a_file_that_s3_did_not_write_starts_again_too(play):
+    await play.ok("PUT", "/box/a")
+    plain = replace(play.machine.tree.resolve(["box", "a"]).node, xattrs=())
+    set_attributes(client := RecordingClient(), "/box/a", plain)
+    assert ("RESTORES3METADATA", "/box/a") in [request[:2] for request in client.requests]
 
 
 @s3_story()

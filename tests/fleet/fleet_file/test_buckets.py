@@ -33,12 +33,18 @@ def test_the_url_is_stored_as_a_browser_sends_it():
         ("bucket_public = true", "has no bucket"),
         *[(f'bucket = "pics"\nbucket_public = {value}', "write true") for value in ('"false"', '[""]', "[1]")],
         *[(f'bucket = "pics"\nbucket_public = ["{each}"]', "literal start") for each in ("/a", "a/*", "a/../", "a//")],
+        ('bucket = "pics"\nbucket_public = ["*"]', "literal start"),
+        ('bucket = "pics"\nbucket_public = ["media"]', "would also make keys such as media-private/a public"),
         (f'bucket = "pics"\nbucket_public = {list(map(str, range(33)))}', "at most 32"),
     ],
 )
 def test_mistakes_are_rejected(lines, reason):
     with pytest.raises(InputError, match=reason):
         read(lines)
+
+
+def test_a_public_prefix_ends_with_a_slash_or_a_star():
+    assert read('bucket = "pics"\nbucket_public = ["media/", "logo-*"]').bucket_public == ("logo-", "media/")
 
 
 def test_a_workloads_own_variable_replaces_the_whole_setting():

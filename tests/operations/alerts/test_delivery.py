@@ -88,6 +88,18 @@ def test_failures_have_a_reason_without_credentials():
         assert send(mail.url) == "the mail server responded with status 451"
 
 
+def test_a_mail_password_is_sent_unencrypted_only_on_request():
+    url = "://me:SECRET@example.com?to=team@example.com"
+    with pytest.raises(ConfigError, match=r"unencrypted: write mailtos://"):
+        describe(f"mailto{url}")
+    for accepted in (
+        f"mailtos{url}",
+        f"mailto{url}&mode=insecure",
+        "mailto://example.com?from=a@example.com&to=team@example.com",
+    ):
+        assert describe(accepted) == ("mail", "team@example.com")
+
+
 def test_urls_that_act_on_the_machine_are_refused(tmp_path):
     file = tmp_path / "file.json"
     file.write_text("{}")

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.admin.api.calls import AdminCall
-from loggos.base.state_machine import Command
+from loggos.base.state_machine import Command, CommandRejectedError
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.specs.workloads import REMOVED_SUFFIX
 from loggos.node.api import ApiError, route_table, serve
@@ -29,6 +29,7 @@ from loggos.protocols.api.users import (
     Name,
     NameAndRoles,
     NewSecret,
+    NewUser,
     RetiredSecrets,
     RotatedSecret,
     Rotation,
@@ -47,7 +48,15 @@ from loggos.security.grants import (
     ResourceType,
     stored_host,
 )
-from loggos.security.state_machine import AddUser, ChangeGrants, RemoveUser, RetireSecrets, RotateSecret, SetRoles
+from loggos.security.state_machine import (
+    AddUser,
+    ChangeGrants,
+    RemoveUser,
+    RetireSecrets,
+    RotateSecret,
+    SetRoles,
+    former_name_refusal,
+)
 
 NOT_SECURED: Final = "this node is not secured: add a [security] section to its configuration"
 
@@ -68,8 +77,10 @@ async def change_and_audit(call: AdminCall, command: Command, action: str, **det
     return result
 
 
-async def add_user(call: AdminCall, arguments: NameAndRoles) -> NewSecret:
+async def add_user(call: AdminCall, arguments: NewUser) -> NewSecret:
     """Add a user, and return its secret. The cluster keeps only verifiers of it."""
+    if arguments.name in call.node.access.users.former_users and not arguments.reuse_name:
+        raise CommandRejectedError(former_name_refusal(arguments.name))
     secret = format_secret(call.node.env.entropy.token(SECRET_BYTES))
     command = AddUser(arguments.name, arguments.roles, make_credential(arguments.name, secret))
     await change_and_audit(call, command, "add user", name=arguments.name, roles=",".join(arguments.roles))

@@ -23,6 +23,7 @@ from loggos.files.errors import FilesError
 from loggos.files.ids import ROOT
 from loggos.files.namespace import acls, object_metadata, paths
 from loggos.files.namespace.inodes import Directory, File, Inode
+from loggos.files.objects import public
 from loggos.files.state_machine import FilesStateMachine
 from loggos.files.store import block_format
 
@@ -88,12 +89,20 @@ class BackedUpFiles:
             at += piece.size
 
 
-def restore_path(backup: BackupReader, fs: LoggosFileSystem, path: str, target: str) -> RestoredFiles:
-    """Create `target` from the backup's file or directory `path`. Raises BackupError, and OSError if the cluster refuses."""
+def restore_path(backup: BackupReader, fs: LoggosFileSystem, path: str, target: str, *, republish: bool = False) -> RestoredFiles:
+    """Create `target` from the backup's file or directory `path`. Raises BackupError, and OSError if the cluster refuses.
+
+    Without `republish`, raises ConfigError if the backup's policy or ACLs would make anything public.
+    """
     path = _checked(path, "--path")
     target = _checked(target, "--as")
     source = BackedUpFiles(backup)
     top = source.inode(path)
+    if target == path and not republish and (cause := _public_access(source, top, path)):
+        raise ConfigError(
+            f"nothing was restored, because {cause} in the backup would let anyone read or list objects in {path}, even if you "
+            "have removed that access since: add --republish to allow that, or name another path with --as for a private copy"
+        )
     with staged(fs, target, posixpath.basename(target)) as staging:
         entries = list(source.walk(top, staging))
         directories = [(each, node) for each, node in entries if isinstance(node, Directory)]
@@ -105,6 +114,22 @@ def restore_path(backup: BackupReader, fs: LoggosFileSystem, path: str, target: 
     if target == path:  # Public rules belong to a bucket's name, and the rename would have removed them.
         _set_s3_metadata(fs, target, [each for each in top.xattrs if each[0] in object_metadata.PUBLIC_RULES])
     return restored
+
+
+def _public_access(source: BackedUpFiles, top: Inode, path: str) -> str:
+    """Return the setting by which restoring `top` to its own `path` would make something public, or ""."""
+    if path == "/":
+        return ""
+    bucket, *below = paths.split(path)
+    rules = public.rules_of(bucket, source.inode(f"/{bucket}"))
+    for name, setting in ((object_metadata.POLICY, "the bucket's policy"), (object_metadata.BUCKET_ACL, "the bucket's ACL")):
+        if not below and name in rules:
+            return setting
+    if object_metadata.OBJECT_ACLS in rules:
+        for each, node in source.walk(top, path):
+            if object_metadata.ACL_HEADER in dict(object_metadata.metadata_of(node).headers):
+                return f"the ACL of {each}"
+    return ""
 
 
 def _checked(path: str, option: str) -> str:
@@ -178,15 +203,17 @@ def write_edited_file(fs: LoggosFileSystem, path: str, original: File, content: 
     write_file(fs, path, replace(original, xattrs=object_metadata.without_digests(original)), [content])
 
 
-def _set_s3_metadata(fs: LoggosFileSystem, path: str, xattrs: Iterable[tuple[str, bytes]]) -> None:
-    if restorable := {name: value for name, value in xattrs if name in object_metadata.RESTORABLE}:
+def _set_s3_metadata(fs: LoggosFileSystem, path: str, xattrs: Iterable[tuple[str, bytes]], *, is_file: bool = False) -> None:
+    restorable = {name: value for name, value in xattrs if name in object_metadata.RESTORABLE}
+    if restorable or is_file:  # The request also restarts a file's age, so that no lifecycle rule deletes it again at once.
         encoded = object_metadata.encode(restorable)
         fs.api.set("RESTORES3METADATA", path, body=RequestBody(len(encoded), lambda: [encoded]), data=True)
 
 
 def set_attributes(fs: LoggosFileSystem, path: str, original: Inode) -> None:
     """Give a path the S3 metadata, extended attributes, times, quotas, permissions and owner of `original`."""
-    _set_s3_metadata(fs, path, [each for each in original.xattrs if each[0] not in object_metadata.PUBLIC_RULES])
+    private = [each for each in original.xattrs if each[0] not in object_metadata.PUBLIC_RULES]
+    _set_s3_metadata(fs, path, private, is_file=isinstance(original, File))
     for name, value in [each for each in original.xattrs if not each[0].startswith(object_metadata.METADATA)]:
         fs.api.set("SETXATTR", path, **{"xattr.name": name, "xattr.value": f"0s{base64.urlsafe_b64encode(value).decode()}"})
     fs.api.set("SETTIMES", path, modificationtime=original.modified_ms, accesstime=original.accessed_ms)

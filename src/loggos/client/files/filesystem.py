@@ -84,6 +84,15 @@ class _StrictLocalFileSystem(LocalFileSystem):  # type: ignore[misc]
         return super().walk(path, maxdepth, topdown, _error_handler(on_error), **options)
 
 
+def _check_no_skipped_links(sources: list[str]) -> None:
+    """Raise OSError if a local path is a link to a folder whose entries are not among `sources`, as fsspec follows no links."""
+    parents = {os.path.dirname(path) for path in sources}
+    for path in sources:
+        if path not in parents and os.path.islink(path) and os.path.isdir(path) and os.listdir(path):
+            reason = "Nothing was copied, because a link to a folder would arrive empty: use `loggos fs put`, which follows links"
+            raise OSError(errno.ENOTSUP, reason, path)
+
+
 class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     """An fsspec file system on Loggos or on any other WebHDFS server.
 
@@ -333,6 +342,8 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> None:
         """Upload local files or directories. An invalid name does not stop the other files; its error is raised at the end."""
         sources, targets = copy_plan(_StrictLocalFileSystem(), lpath, self, rpath, recursive, maxdepth)
+        if recursive and maxdepth is None:
+            _check_no_skipped_links(sources)
         rejected = []
         callback.set_size(len(targets))
         for source, target in callback.wrap(zip(sources, targets, strict=True)):

@@ -17,6 +17,7 @@ A declaration reads `Key(name in the file, field of WorkloadSpec, parser, ...)`.
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Callable
 from functools import partial
@@ -104,9 +105,16 @@ def _parse_bucket_public(value: object) -> tuple[str, ...]:
         return ("",) if value else ()
     if not isinstance(value, list) or not all(prefix and isinstance(prefix, str) for prefix in value):
         raise InputError('write true for the whole bucket, or a list of key prefixes such as ["media/"]')
-    if problem := public_problem(value):
+    prefixes = [re.sub(r"(?<=[^/])\*\Z", "", prefix) for prefix in value]
+    if problem := public_problem(prefixes):
         raise InputError(problem)
-    return tuple(sorted(set(value)))
+    for prefix in value:
+        if not prefix.endswith(("/", "*")):
+            raise InputError(
+                f'"{prefix}" would also make keys such as {prefix}-private/a public: write "{prefix}/" for the folder, '
+                f'or "{prefix}*" for every key that begins so'
+            )
+    return tuple(sorted(set(prefixes)))
 
 
 def _read_of_bucket(key: str, parse: Callable[[object], object], section: Section, spec: WorkloadSpec) -> object:

@@ -82,7 +82,7 @@ def public_problem(prefixes: Sequence[str]) -> str:
     if len(prefixes) > PUBLIC_PREFIXES_MAX or any(len(prefix.encode()) > PUBLIC_PREFIX_BYTES_MAX for prefix in prefixes):
         return f"at most {PUBLIC_PREFIXES_MAX} prefixes of {PUBLIC_PREFIX_BYTES_MAX} bytes can be public: name a common one"
     if any(_BAD_PREFIX.search(prefix) or not prefix.isprintable() for prefix in prefixes):
-        return 'a public prefix is the literal start of keys, without "*" or a leading "/": write it like "media/"'
+        return 'a public prefix is the literal start of keys, without a leading "/" or a "*" inside it: write it like "media/"'
     return ""
 
 

@@ -87,9 +87,14 @@ def _set(name: str, kind: str, elements: Iterable[int | Network]) -> str:
     return f"set {name} {{ type {kind}; {contents} }}\n"
 
 
+def find_nft() -> str | None:
+    """Return the path of the program `nft`, or None if it is not installed."""
+    return shutil.which("nft", path=os.environ.get("PATH", os.defpath) + ":/usr/sbin:/sbin")
+
+
 def nft(script: str) -> str:
     """Run a script of `nft`, and return its output. Raises FirewallError."""
-    program = shutil.which("nft", path=os.environ.get("PATH", os.defpath) + ":/usr/sbin:/sbin")
+    program = find_nft()
     if program is None:
         raise FirewallError("the program nft is missing", "install the package nftables, and the rules follow by themselves")
     remedy = "check that the kernel has nftables for IPv4 and IPv6, or use another firewall and run `sudo loggos firewall off`"

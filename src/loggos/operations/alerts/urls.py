@@ -108,6 +108,8 @@ def describe(url: str) -> tuple[str, str]:
     if name == "smseagle" and plugin.test:
         raise ConfigError("with test=yes, SMSEagle reports success and sends nothing: remove that option")
     if name == "email":
+        if plugin.password and plugin.secure_mode == "insecure" and "mode=insecure" not in urlsplit(url).query.lower():
+            raise ConfigError("this URL would send its password unencrypted: write mailtos://, or add mode=insecure to accept it")
         return "mail", ", ".join(address for _, address in plugin.targets)
     return name.removeprefix("custom_").replace("_", "-"), str(plugin.service_name)
 

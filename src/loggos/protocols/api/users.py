@@ -28,6 +28,12 @@ class NameAndRoles(Arguments, frozen=True):
     roles: tuple[str, ...] = ()
 
 
+class NewUser(NameAndRoles, frozen=True, omit_defaults=True):
+    """The arguments of the admin API call that adds a user. `reuse_name` allows the name of a user who was removed."""
+
+    reuse_name: bool = False
+
+
 class Rotation(Arguments, frozen=True):
     """The arguments of the admin API call that gives a user another secret.
 
@@ -104,7 +110,7 @@ class PublicPattern(TypedDict):
     workloads: list[str]
 
 
-USERS_ADD: Final = Endpoint("users/add", Right.ADMIN, NameAndRoles, NewSecret, level=5)
+USERS_ADD: Final = Endpoint("users/add", Right.ADMIN, NewUser, NewSecret, level=5)
 USERS_LIST: Final = Endpoint("users/list", Right.ADMIN, Arguments, list[ListedUser], level=5)
 USERS_REMOVE: Final = Endpoint("users/remove", Right.ADMIN, Name, optional(UserRemoval), level=5)
 USERS_ROTATE: Final = Endpoint("users/rotate", Right.ADMIN, Rotation, RotatedSecret, level=5)

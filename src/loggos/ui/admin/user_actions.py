@@ -58,12 +58,15 @@ class AddUser(Action, frozen=True):
     BUTTON = "Add"
     name: Annotated[str, Input("Name")]
     roles: Roles = ""
+    reuse_name: Annotated[bool, Input("Reuse a removed user's name", "this user gets that user's files and znode ACLs")] = False
 
     def command(self) -> list[str]:
-        return command_words("user add", [self.name], *_repeated("--role", self.roles))
+        flags = ["--reuse-name"] if self.reuse_name else []
+        return command_words("user add", [self.name], *_repeated("--role", self.roles), *flags)
 
     def run(self, request: Request) -> Done:
-        return _issue_profile(request.clients, self.name, USERS_ADD(name=self.name, roles=_split(self.roles)))
+        call = USERS_ADD(name=self.name, roles=_split(self.roles), reuse_name=self.reuse_name)
+        return _issue_profile(request.clients, self.name, call)
 
 
 class RemoveUser(Action, frozen=True):
