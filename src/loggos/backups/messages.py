@@ -31,7 +31,9 @@ class PassphraseError(BackupError):
     @classmethod
     def missing(cls, what: str) -> PassphraseError:
         """Return the error for encrypted data without a passphrase."""
-        return cls(f"{what} is encrypted: give its passphrase with --passphrase-file or LOGGOS_BACKUP_PASSPHRASE")
+        return cls(
+            f"{what} is encrypted: give its passphrase with --passphrase-file or LOGGOS_BACKUP_PASSPHRASE, and no --unencrypted"
+        )
 
     @classmethod
     def wrong(cls, what: str) -> PassphraseError:
