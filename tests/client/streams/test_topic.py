@@ -68,6 +68,16 @@ def test_a_server_without_kafka_is_named() -> None:
         connected.topic("orders").send(1)
 
 
+def test_bytes_that_are_not_utf8_are_not_replaced(cluster: Cluster, name: str) -> None:
+    with cluster.connect() as connected:
+        for key, value in ((b"\xfe", b"a"), (b"\xff", b"b"), (b"k", b"K\xf6ln")):
+            connected.topic(name, bytes).send(value, key=key)
+        records = connected.topic(name, str).read()
+        assert [record.key for record in islice(records, 2)] == ["\\xfe", "\\xff"]
+        with pytest.raises(TopicError, match=r"the byte 0xF6.*kind=bytes"):
+            next(records)
+
+
 @pytest.mark.parametrize(("kind", "value"), [(Order, Order("c7", 3)), (str, ""), (bytes, b"")], ids=["json", "str", "bytes"])
 def test_a_tombstone_is_delivered_and_differs_from_an_empty_value(cluster: Cluster, name: str, kind: type, value: object) -> None:
     with cluster.connect() as connected:

@@ -21,6 +21,7 @@ DIFFERENCES = {  # by reason: our status for each number
     "no tokens, storage policies or erasure coding": {220: 400, 245: 400, 246: 400, 247: 200, 249: 400},
     "S3 keys have colons": {262: 200},
     "control characters in names would reach terminals": {263: 400, 271: 200},
+    "two names that are not UTF-8 would mean one file": {258: 400},
 }
 
 
