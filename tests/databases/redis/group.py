@@ -16,7 +16,7 @@ import msgspec
 import pytest
 
 from loggos.databases.postgres.credentials import Credentials
-from loggos.databases.redis.connection import FAILURES, SWITCHOVER, Connection, trusting
+from loggos.databases.redis.connection import FAILURES, FLUSH, SWITCHOVER, Connection, trusting
 from loggos.databases.redis.instance import Instance, Member
 from loggos.fleet.managed.redis import names
 from tests.reserved_ports import free_ports
@@ -30,7 +30,13 @@ SERVERS = [
     pytest.param(REDIS, id="redis", marks=needs_redis),
     pytest.param(VALKEY, id="valkey", marks=pytest.mark.skipif(not VALKEY, reason="Valkey is not installed")),
 ]
-_LAUNCHER = "import sys; from loggos.databases.redis.launcher import main; sys.exit(main(lambda _: lambda _: True))"
+_LAUNCHER = """
+import sys
+from loggos.databases.redis.launcher import main
+from tests.databases.redis.folder_bucket import bucket_of_environment
+sys.exit(main(lambda _: lambda _: True, bucket_of_environment))
+"""
+_IMPORT_PATHS = (Path(__file__).parents[3], *filter(None, [os.environ.get("PYTHONPATH")]))
 _CREDENTIALS = Credentials(bytes(32))
 
 
@@ -43,10 +49,11 @@ def exchange(connection, work):
 
 
 class Group:
-    """Every start of a replica gets other ports."""
+    """Every start of a replica gets other ports. The replicas archive if `archive` is a folder's path when they start."""
 
     def __init__(self, root, program, is_secured=False):
         self.root = root
+        self.archive = ""
         self.members = {}
         self.processes = {}
         self.options = {"program": program, "is_secured": is_secured, "settings": (), "logins": {"app-0": "first"}}
@@ -71,6 +78,7 @@ class Group:
         own = self.members[replica]
         ports = {"PORT": own.port, "PORT_SENTINEL": own.sentinel_port, "PORT_API": own.api_port}
         paths = {"LOGGOS_SECRETS": self.root / str(replica), "LOGGOS_VOLUME_DATA": self.volume(replica)}
+        paths |= {"ARCHIVE_FOLDER": self.archive, "PYTHONPATH": os.pathsep.join(map(str, _IMPORT_PATHS))}
         return {**os.environ, "LOGGOS_HOST": HOST, **{name: str(value) for name, value in (ports | paths).items()}}
 
     def start(self, *replicas, keeps_ports=False):
@@ -122,6 +130,9 @@ class Group:
 
     def switch_over(self, replica, password="root"):
         return exchange(self._launcher(replica), lambda launcher: launcher.ask(f"{SWITCHOVER} {password}")).decode().strip()
+
+    def flush(self, replica):
+        return exchange(self._launcher(replica), lambda launcher: launcher.ask(f"{FLUSH} root")).decode().strip()
 
     def passes(self, replica, check):
         url = f"http{'s' * bool(self._tls)}://{HOST}:{self.members[replica].api_port}/{check}"

@@ -280,7 +280,7 @@ def test_after_a_restore_a_replica_starts_only_from_a_copy():
     assert "was not in the backup" in world.on(0).reason
 
 
-@pytest.mark.parametrize(("redis", "copies", "started"), [(Redis(), 2, 3), (Redis(), 0, 0), (None, 2, 2)])
+@pytest.mark.parametrize(("redis", "copies", "started"), [(Redis(), 2, 3), (Redis(), 0, 3), (None, 2, 2)])
 def test_after_a_restore_only_a_databases_replica_can_do_without_its_own_copy(redis, copies, started):
     world, _ = running(service("api", "serve", 3, volumes=(VolumeSpec("data", is_backed_up=True),)))
     machine = world.machine

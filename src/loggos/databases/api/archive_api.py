@@ -31,9 +31,10 @@ from loggos.databases.postgres.wal import reaches
 from loggos.fleet.agent.calls import Routes, require
 from loggos.fleet.api.apply_checks import Verdict
 from loggos.fleet.api.views import Refusal
-from loggos.fleet.managed.archive_status import FLUSHED_ZNODE, POSITION_S, STATUS_ZNODE, ArchiveStatus, utc_text
-from loggos.fleet.managed.postgres.names import archive_bucket, namespace_of
+from loggos.fleet.managed.archive_status import FLUSHED_ZNODE, POSITION_S, REDIS_FLUSH_S, STATUS_ZNODE, ArchiveStatus, utc_text
+from loggos.fleet.managed.postgres.names import archive_bucket
 from loggos.fleet.managed.postgres.rules import version_change_problem
+from loggos.fleet.managed.registry import DATABASES, archives_of
 from loggos.fleet.rules.validation import NAME_RULE, is_name
 from loggos.fleet.specs.workloads import WorkloadSpec, scoped
 from loggos.fleet.state.table_rows import VolumeState
@@ -87,7 +88,7 @@ class ArchiveApi:
         self._verified: dict[str, set[tuple[str, int]]] = {}  # by database; see Contents
         self.routes: Routes = route_table(
             serve(DB_ARCHIVE, lambda _, named: self.status(named.name)),
-            serve(DB_FLUSH, lambda _, named: self._complete(named.name)),
+            serve(DB_FLUSH, lambda _, named: self._flush_any(named.name)),
             serve(DB_POSITION, lambda _, named: self._position(named.name)),
             serve(DB_PLAN_RESTORE, self._plan_restore),
             serve(DB_DELETE_ARCHIVE, self._delete),
@@ -167,6 +168,19 @@ class ArchiveApi:
                 raise failure(f"{reason}: see `loggos db show {name}`", 409)
             await asyncio.sleep(GAP_PAUSE_S if failure is _GapError else 1)
 
+    async def _flush_any(self, name: str) -> None:
+        machine = self._agent.machine
+        workload = machine.workloads.get(name)
+        if workload is None or machine.spec_of(workload).redis is None:
+            await self._complete(name)
+            return
+        from loggos.databases.redis.launch import flush
+
+        try:
+            await flush(self._databases.host, name, REDIS_FLUSH_S)
+        except (LoggosError, OSError) as error:
+            raise ApiError(f"the writes of {name} are not archived: {error}", 409) from None
+
     async def _complete(self, name: str, patience_s: float = FAIL_OVER_S) -> None:
         if self._agent.machine.workloads[self.database(name).name].is_stopped:
             await self._check_stopped(name)
@@ -233,16 +247,18 @@ class ArchiveApi:
 
     async def _delete(self, call: Call, named: OfDatabase) -> None:
         name = named.name
-        if not is_name(name) or not await self._has_archive(name):
-            raise ApiError(f"there is no archive of {name[:80]}: `loggos fs ls /` lists each as /postgres.NAME", 404)
+        buckets = await self._with_files(lambda files: list(filter(files.has_bucket, archives_of(name)))) if is_name(name) else []
+        if not buckets:
+            listed = "`loggos fs ls /` lists each as /postgres.NAME or /redis-archive.NAME"
+            raise ApiError(f"there is no archive of {name[:80]}: {listed}", 404)
         machine = self._agent.machine
         workload = machine.workloads.get(name)
         is_running = workload is not None and (not workload.is_stopped or any(task.holds_room for task in machine.tasks_of(name)))
         if is_running or self._has_volumes(name):
             raise InputError(f"{name} still needs its archive: run `loggos fleet stop {name}` and `loggos volume rm {name}`")
         # In this order, an interrupted deletion can be repeated.
-        await with_znodes(self._agent, lambda znodes: znodes.delete(namespace_of(name), recursive=True))
-        await self._with_files(lambda files: files.delete_bucket(archive_bucket(name)))
+        await with_znodes(self._agent, lambda znodes: [znodes.delete(kind.znodes(name), recursive=True) for kind in DATABASES])
+        await self._with_files(lambda files: [files.delete_bucket(bucket) for bucket in buckets])
         self._verified.pop(name, None)
         self._agent.access.record_administration(call.principal, "delete archive", call.client, database=name)
 

@@ -57,6 +57,10 @@ class ArchiveClient:
         while self._unused:
             self._unused.pop().close()
 
+    def create(self) -> None:
+        """Create the bucket."""
+        self._request("PUT", "")
+
     def read(self, key: str, start: int) -> bytes:
         """Return an object's content from the offset `start` on. A negative `start` returns that many bytes from the end."""
         span = f"bytes={start}" if start < 0 else f"bytes={start}-"

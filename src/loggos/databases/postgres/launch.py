@@ -61,6 +61,7 @@ class DatabaseStep:
 
     def __init__(self, host: Host) -> None:
         self._agent, self._keys, self._directory, self._read_znode, self._passthrough_of = host
+        self.host = host
 
     async def __call__(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Return the completed launch. Raises LaunchError."""

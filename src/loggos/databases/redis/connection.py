@@ -26,6 +26,8 @@ REPORT: Final = "report"
 # of Loggos 0.23 rejects this request, but never receives it, because it never reports that it is settled.
 WAKE: Final = "wake"
 SWITCHOVER: Final = "switchover"  # Asks a primary to hand over to a standby. The administrator's password follows it.
+FLUSH: Final = "flush"  # Asks a primary to archive all writes so far. The password follows this and the next too.
+BOOKMARK: Final = "bookmark"  # Like FLUSH, and also marks that point of the archive as the last backup.
 FAILURES: Final = (OSError, LoggosError, ValueError)  # the exceptions that any call in this module may raise
 
 
@@ -105,6 +107,11 @@ class Connection:
         async with self._exchange() as (reader, writer):
             _send(writer, f"{line}\n".encode())
             return await reader.readuntil()
+
+    async def demand(self, request: str, password: str) -> None:
+        """Have a launcher carry out a request that needs the administrator's password. Raises RedisError with its refusal."""
+        if failure := (await self.ask(f"{request} {password}")).decode().strip():
+            raise RedisError(failure)
 
     async def report(self, request: str = REPORT) -> InstanceState:
         """Return a launcher's report."""

@@ -90,6 +90,10 @@ class InstanceState(msgspec.Struct):
     used_bytes: int = 0
     limit_bytes: int = 0  # the memory use at which writes fail, or 0 if Redis evicts keys instead
     connections: int = 0
+    has_archive: bool = False  # Its launcher archives while it leads. One that Loggos 0.24 has started does not.
+    archived_ms: int = 0  # The archive has every write before this Unix time, or it is 0.
+    is_archive_final: bool = False  # The instance has stopped as the primary, and the archive has all its writes.
+    archive_failure: str = ""
     # The job queues are only in the copy of the report that is published in a znode, because the launcher's port has no password.
     queues: tuple[QueueView, ...] | None = None
 

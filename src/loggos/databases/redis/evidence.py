@@ -106,10 +106,11 @@ async def keep_publishing(replica: Replica, watch: QueueWatch, publish: Publish)
     while True:
         await replica.pace.next_round()
         _measure(replica)
-        failures = (report.obstacle, report.write_failure, report.disk_failure)
+        failures = (report.obstacle, report.write_failure, report.disk_failure, report.archive_failure)
         lengths = None if watch.views is None else [(queue.name, queue.jobs) for queue in watch.views]
         # A change in any of these values is published at once. The other metrics wait for PUBLISH_S.
-        verdict = (report.is_running, report.leads, report.is_standby, bool(report.wrote_ms), failures, lengths)
+        successes = (bool(report.wrote_ms), bool(report.archived_ms))
+        verdict = (report.is_running, report.leads, report.is_standby, successes, failures, lengths)
         is_due = verdict != published or monotonic() >= due_s
         if is_due and await asyncio.to_thread(publish, msgspec.json.encode(replace(report, queues=watch.views))):
             published = verdict

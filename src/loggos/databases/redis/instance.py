@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 
@@ -49,6 +50,8 @@ class Instance(msgspec.Struct, frozen=True):
     # The Unix time since which the number of replicas is known to be unchanged. Earlier writes had a majority of other members.
     resized_ms: int = 1
     dormant: tuple[int, ...] = ()  # replicas that are no members, but whose volumes may have the newest data
+    # How the volume began: by a restore of the cluster, by `loggos volume restore`, or empty.
+    origin: Literal["cluster", "volume", ""] = ""
 
     def __repr__(self) -> str:
         # The default representation would show the passwords.
@@ -58,6 +61,11 @@ class Instance(msgspec.Struct, frozen=True):
     def load(cls) -> Instance:
         """Return the instance of this process's task."""
         return msgspec.json.decode(secret_path(names.INSTANCE_FILE).read_bytes(), type=cls)
+
+    @property
+    def is_cache(self) -> bool:
+        """Whether Redis may evict any key, so that its writes are not archived."""
+        return names.is_cache(self.settings)
 
     @property
     def majority(self) -> int:

@@ -15,13 +15,13 @@ from contextlib import closing
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 from urllib.parse import quote
 
 import msgspec
 
 from loggos.databases.postgres.launch import DatabaseStep
-from loggos.databases.redis.connection import SWITCHOVER, Connection, RedisError, trusting
+from loggos.databases.redis.connection import FLUSH, SWITCHOVER, Connection, RedisError, trusting
 from loggos.databases.redis.instance import Instance, Member, local_host
 from loggos.databases.redis.programs import find_server
 from loggos.fleet.agent import node_ca
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host
     from loggos.fleet.runner.interface import Launch
     from loggos.fleet.specs.workloads import WorkloadSpec
-    from loggos.fleet.state.table_rows import Task
+    from loggos.fleet.state.table_rows import Task, Volume
     from loggos.fleet.state.tables import FleetTables
 
 _CLIENTS: Final = ("redis-cli", "valkey-cli")
@@ -141,7 +141,14 @@ async def instance_of(host: Host, task: Task) -> Instance:
         revision_ms=max(revision.wall_ms for revision in revisions),
         resized_ms=max(1, resizings[-1].wall_ms),
         dormant=dormant_of(fleet, task, members),
+        origin=_origin(fleet.volumes[own.volume]),
     )
+
+
+def _origin(volume: Volume) -> Literal["cluster", "volume", ""]:
+    if volume.is_from_cluster_restore:
+        return "cluster"
+    return "volume" if volume.source else ""
 
 
 async def launcher_of(host: Host, task: Task, instance: Instance, timeout_s: float) -> Connection:
@@ -167,10 +174,22 @@ async def _way_to(host: Host, task: Task, instance: Instance) -> tuple[str, SSLC
 
 async def switch_over(host: Host, task: Task, timeout_s: float) -> None:
     """Have a primary hand over to a standby. Raises LoggosError or OSError."""
+    await _demand(host, task, SWITCHOVER, timeout_s)
+
+
+async def flush(host: Host, name: str, timeout_s: float) -> None:
+    """Return once a Redis's archive has every write that was acknowledged before the call. Raises LoggosError or OSError."""
+    fleet = host.agent.machine
+    primary = next((task for task in fleet.open_tasks_of(name) if task.is_primary and fleet.is_visible(task)), None)
+    if primary is None:
+        raise RedisError("it has no primary")
+    await _demand(host, primary, FLUSH, timeout_s)
+
+
+async def _demand(host: Host, task: Task, request: str, timeout_s: float) -> None:
     instance = await instance_of(host, task)
     with closing(await launcher_of(host, task, instance, timeout_s)) as launcher:
-        if failure := (await launcher.ask(f"{SWITCHOVER} {instance.admin_password}")).decode().strip():
-            raise RedisError(failure)
+        await launcher.demand(request, instance.admin_password)
 
 
 def _server() -> str:

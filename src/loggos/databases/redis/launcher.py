@@ -6,7 +6,7 @@ It runs Redis and Sentinel as its children. On its own port, it answers health c
 The work is done in periodic *rounds*, which `Pace` times. They are slower while nothing changes, and `disturb` speeds them up. In
 each round, one *step* compares the replicas' reports with the state of the local Redis, and reconfigures that Redis. The step
 also records the *position*, which says how recent the volume's data is. Background tasks fetch the reports, test and publish the
-instance's health, and watch for a lack of CPU.
+instance's health, archive the primary's writes, and watch for a lack of CPU.
 """
 
 from __future__ import annotations
@@ -26,7 +26,9 @@ import msgspec
 
 from loggos.base.errors import LoggosError
 from loggos.databases.redis.api import ApiConnection
-from loggos.databases.redis.connection import FAILURES, REPORT, SWITCHOVER, WAKE, RedisError
+from loggos.databases.redis.archive import Bucket, own_bucket
+from loggos.databases.redis.archiver import Archiver
+from loggos.databases.redis.connection import BOOKMARK, FAILURES, FLUSH, REPORT, SWITCHOVER, WAKE, RedisError
 from loggos.databases.redis.evidence import Publish, keep_publishing, keep_testing, znode_writer
 from loggos.databases.redis.instance import Instance, own_port, secret_path
 from loggos.databases.redis.pace import CALM_STEP_S, LATE_S, Pace
@@ -50,9 +52,10 @@ SYNC_S: Final = CALM_STEP_S - LATE_S
 class Launcher:
     """Runs one instance. Create it in the running event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, bucket: Bucket | None) -> None:
         self._pace = Pace()
-        self._replica = Replica(self._pace)
+        self._replica = Replica(self._pace, bucket)
+        self._archiver = Archiver(self._replica, bucket)
         self._is_stopping = False
         self._quiet_until_s = monotonic() + QUIET_S
         # While a switchover is requested, the future of its answer: empty on success, or else the reason for its failure.
@@ -87,6 +90,9 @@ class Launcher:
             await replica.stop_server()
             replica.sentinel.kill()
             replica.volume.sync()
+            replica.recovery.cancel()
+        if await self._archiver.finish():
+            await asyncio.to_thread(publish, msgspec.json.encode(replica.report))
 
     def _start_background_tasks(self, publish: Publish) -> list[asyncio.Task[None]]:
         replica = self._replica
@@ -102,6 +108,7 @@ class Launcher:
             keep_measuring(replica, watch),
             keep_publishing(replica, watch, publish),
             self._keep_syncing(),
+            self._archiver.keep_archiving(),
         )
         return list(map(asyncio.create_task, loops))
 
@@ -128,6 +135,7 @@ class Launcher:
                 logger.warning("Redis cannot be checked or configured: %s", error)
                 self._quiet_until_s = monotonic() + HUNG_S
         self._has_stepped.set()
+        self._archiver.after_step()
         self._pace.end_round(replica.calm_step_s)
 
     async def _hand_over(self) -> str:
@@ -162,7 +170,8 @@ class Launcher:
     def answer(self, words: list[str]) -> bytes | asyncio.Future[bytes] | None:
         """Return the answer to a request from another launcher or from a node's agent.
 
-        The answer is the report as JSON, or a future for a switchover. It is None for an unknown request or a wrong password.
+        The answer is the report as JSON, or a future for a request that needs the password. It is None for an unknown request or
+        a wrong password.
         """
         replica = self._replica
         if words == [WAKE]:
@@ -170,25 +179,31 @@ class Launcher:
         if words in ([REPORT], [WAKE]):
             replica.report.is_settled = self._pace.is_settled
             return msgspec.json.encode(replica.report)
-        if not hmac.compare_digest(" ".join(words).encode(), f"{SWITCHOVER} {replica.instance.admin_password}".encode()):
+        if not hmac.compare_digest(" ".join(words[1:]).encode(), replica.instance.admin_password.encode()):
+            return None
+        if words[0] in (FLUSH, BOOKMARK):
+            return self._archiver.flush(is_backup=words[0] == BOOKMARK)
+        if words[0] != SWITCHOVER:
             return None
         self._switchover = self._switchover or asyncio.get_running_loop().create_future()
         self._pace.disturb()
         return self._switchover
 
 
-async def _run(make_publisher: Callable[[Instance], Publish]) -> None:
-    await Launcher().run(make_publisher(Instance.load()))
+async def _run(make_publisher: Callable[[Instance], Publish], bucket: Bucket | None) -> None:
+    await Launcher(bucket).run(make_publisher(Instance.load()))
 
 
-def main(make_publisher: Callable[[Instance], Publish] = znode_writer) -> str | None:
+def main(
+    make_publisher: Callable[[Instance], Publish] = znode_writer, make_bucket: Callable[[], Bucket | None] = own_bucket
+) -> str | None:
     """Run the instance. Return None after a normal stop, or else the error message for `sys.exit`."""
     os.umask(0o077)
     logging.basicConfig(format="%(asctime)s %(levelname)s: %(message)s")
     logger.setLevel(logging.INFO)
     try:
         with asyncio.Runner(loop_factory=new_loop) as runner:
-            runner.run(_run(make_publisher))
+            runner.run(_run(make_publisher, make_bucket()))
     except (LoggosError, OSError) as failure:
         return str(failure)
     return None

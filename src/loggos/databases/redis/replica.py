@@ -6,7 +6,7 @@ says how recent a volume's data is. A *standby* is a replica that is in sync and
 
 1. learns the highest term, from the local Sentinel and from the other launchers' reports;
 2. starts Redis if there is a primary to follow, or else makes the running Redis lead or follow, as that term says;
-3. claims a term if there is no primary, and this instance has the newest data;
+3. claims a term if there is no primary, and this instance has the newest data, after recovering it from the archive if need be;
 4. restarts Sentinel if it was started with other members.
 
 A primary takes writes only while it has a *lease*, which another member's report of the same term renews. Otherwise it is
@@ -30,6 +30,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from loggos.databases.redis.archive import Bucket
 from loggos.databases.redis.configuration import FENCED, GROUP, sentinel_lines, server_lines, user_rules
 from loggos.databases.redis.connection import FAILURES, Connection, RedisError, trusting
 from loggos.databases.redis.election import (
@@ -48,6 +49,7 @@ from loggos.databases.redis.instance import Instance, local_host, own_port, volu
 from loggos.databases.redis.pace import CALM_STEP_S, LEASE_STEP_S, STEP_S, Pace
 from loggos.databases.redis.peers import Peers
 from loggos.databases.redis.programs import Program, cannot_load, check_version
+from loggos.databases.redis.recovery import Recovery
 from loggos.databases.redis.volume import Volume
 from loggos.fleet.managed.redis import names
 from loggos.lib.task_clock import TaskClock
@@ -72,7 +74,7 @@ def _loaded() -> Instance:
 class Replica:
     """One instance's state. One asyncio task calls `step` and `hand_over`; others run `follow_sentinel` and `peers.listen`."""
 
-    def __init__(self, pace: Pace) -> None:
+    def __init__(self, pace: Pace, bucket: Bucket | None) -> None:
         self.pace = pace
         instance = _loaded()
         self.instance = instance
@@ -80,6 +82,7 @@ class Replica:
         self.tls = trusting(instance)
         self.host = local_host(os.environ["LOGGOS_HOST"])
         self.volume = Volume(volume_path())
+        self.recovery = Recovery(bucket, self.volume, volume_path())
         clock = TaskClock(monotonic)
         # This clock omits the time for which Redis was starved of CPU. A background task updates it, and raises `down_after_s`,
         # which is how long Sentinel waits for a silent primary, during such starvation.
@@ -92,6 +95,7 @@ class Replica:
         self.sentinel = Program(sentinel, instance.program, "sentinel.conf", "--sentinel")
         self.report = InstanceState(instance.own.replica, instance.own.volume, instance.task)
         self.info: dict[str, str] = {}  # the fields of Redis's latest INFO
+        self.info_ms = 0  # the Unix time at which that was requested
         self.answered_s = clock.monotonic()
         self.peers = Peers(lambda: self.instance.others, self.tls, pace)
         self._headed_s = monotonic()  # when there was last a sign of a primary
@@ -176,6 +180,8 @@ class Replica:
     def _update_report(self) -> None:
         """Store the volume's record, and copy it into the report that the other launchers read."""
         record = self.volume.record
+        if self.report.leads or self._is_synced:
+            record.volume = self.instance.own.volume
         self.volume.write()
         self.report.position = record.position
         # A position that was witnessed before the number of replicas last changed does not count, since majorities differed then.
@@ -240,12 +246,19 @@ class Replica:
         if self.primary or any(report.is_linked for report in (self.report, *others)):
             self._headed_s = monotonic()
             self.report.obstacle = ""
+            self.recovery.cancel()
             return
+        is_chosen = may_claim(self.instance, self.report, others, monotonic() - self._headed_s)
         obstacle = claim_obstacle(self.instance, [self.report, *others])
+        if is_chosen and self.recovery.is_needed(self.instance):
+            if self.server.process is not None:
+                await self.stop_server()
+            obstacle = self.recovery.advance(self.instance)
+            is_chosen = not self.recovery.is_needed(self.instance)
         if obstacle and obstacle != self.report.obstacle:
             logger.info("%s", obstacle)
         self.report.obstacle = obstacle
-        if may_claim(self.instance, self.report, others, monotonic() - self._headed_s):
+        if is_chosen:
             logger.info("no instance is the primary, and this one has the newest data")
             await self._enter(claimed_term(self.volume.record.term, self.instance.own.address, time_ns() // 1_000_000))
             if self.server.process is None:
@@ -321,6 +334,7 @@ class Replica:
 
     async def _observe(self) -> None:
         """Read the state of the running Redis, and make it follow, lead or stop, as the term demands."""
+        asked_ms = time_ns() // 1_000_000
         try:
             info = await self.server.connection.fields("INFO", *self._info_sections)
         except FAILURES:
@@ -328,6 +342,7 @@ class Replica:
             self.report.is_standby = False
             raise
         self.info = info
+        self.info_ms = asked_ms
         self.answered_s = self.clock.monotonic()
         # The instance is *named* if the highest term has it as the primary.
         is_named = self.volume.record.term.address == self.instance.own.address

@@ -1,8 +1,10 @@
 """The command that saves a Redis replica's data for a backup.
 
-It runs as a separate process next to the replica, before each backup of the replica's volume. It fills the volume's snapshot
-folder, which is all that a backup copies, with an RDB dump and with the volume's *record*. The record has the *position*, which
-says how recent the data is, so that the replica with the newest data becomes the primary after a restore.
+It runs as a separate process next to the replica, before each backup of the replica's volume. It has the primary bring its
+archive up to date and bookmark it. The volume's snapshot folder, which is all that a backup copies, then needs no data.
+
+If the Redis is a cache or cannot archive, the folder gets an RDB dump and the volume's *record* instead. The record has the
+*position*, which says how recent the data is, so that the replica with the newest data becomes the primary after a restore.
 """
 
 from __future__ import annotations
@@ -10,14 +12,17 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+from contextlib import closing
+from pathlib import Path
+from time import time_ns
 from typing import Final
 
 import msgspec
 
-from loggos.databases.redis.connection import FAILURES, Connection, RedisError, trusting
+from loggos.databases.redis.connection import BOOKMARK, FAILURES, Connection, RedisError, trusting
 from loggos.databases.redis.election import EMPTY
 from loggos.databases.redis.instance import Instance, local_host, own_port, volume_path
-from loggos.databases.redis.volume import DUMP, RECORD, read_record
+from loggos.databases.redis.volume import DUMP, RECORD, Record, read_record
 from loggos.fleet.managed.redis import names
 
 POLL_S: Final = 0.1
@@ -33,10 +38,32 @@ async def _await_idle(redis: Connection) -> dict[str, str]:
         await asyncio.sleep(POLL_S)
 
 
+async def _bookmark(instance: Instance, record: Record) -> None:
+    """Have the primary of the record's term archive all writes so far, and mark that point. Raises one of FAILURES."""
+    hosts = {member.address: (member.host, member.api_port) for member in instance.others}
+    hosts[instance.own.host, own_port()] = (local_host(os.environ["LOGGOS_HOST"]), instance.own.api_port)
+    if record.term.address not in hosts:
+        raise RedisError("it has no primary")
+    with closing(Connection(*hosts[record.term.address], trusting(instance), timeout_s=ANSWER_S)) as launcher:
+        await launcher.demand(BOOKMARK, instance.admin_password)
+
+
 async def take_snapshot() -> None:
-    """Have Redis save its data as of one moment. Raises one of FAILURES."""
+    """Save the data as of one moment, in the archive or else as a dump. Raises one of FAILURES."""
     instance = Instance.load()
     volume = volume_path()
+    try:
+        await _bookmark(instance, read_record(volume) or Record())
+    except FAILURES:
+        await _dump(instance, volume)
+    else:
+        folder = volume / names.SNAPSHOT
+        folder.mkdir(exist_ok=True)
+        (folder / DUMP).unlink(missing_ok=True)
+        (folder / RECORD).write_bytes(msgspec.json.encode(Record()))
+
+
+async def _dump(instance: Instance, volume: Path) -> None:
     login = (names.ADMIN, instance.admin_password)
     redis = Connection(local_host(os.environ["LOGGOS_HOST"]), own_port(), trusting(instance), *login, timeout_s=ANSWER_S)
     await _await_idle(redis)
@@ -48,6 +75,7 @@ async def take_snapshot() -> None:
     if (await redis.fields("INFO", "replication")).get("master_link_status", "up") != "up":
         raise RedisError(f"it is not connected to a primary, so its data may be old: see `loggos db show {instance.name}`")
     (volume / DUMP).unlink(missing_ok=True)  # An earlier dump must not be mistaken for this one if saving fails.
+    record.dumped_ms = time_ns() // 1_000_000
     await redis.call("BGSAVE")
     if (await _await_idle(redis))["rdb_last_bgsave_status"] != "ok":
         raise RedisError(f"it cannot write the file: see `loggos fleet logs {instance.name}`")

@@ -17,6 +17,7 @@ from msgspec.structs import astuple, replace
 
 from loggos.base.sizes import format_size
 from loggos.databases.redis.election import InstanceState
+from loggos.databases.redis.freshness import archive_finding
 from loggos.fleet.managed.archive_status import ArchiveStatus
 from loggos.fleet.managed.redis.names import namespace_of
 from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, Activity, DatabaseView, Finding, InstanceView
@@ -93,6 +94,9 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
         # A node checks for the primary less often than for readiness, so the rollout can end before the primary is known.
         state = "starting"
     obstacles = (report.obstacle for report in reports.values() if report.obstacle and state == "down")
+    findings = list(_findings(name, primary, reports))
+    if primary and (finding := archive_finding(fleet.spec_of(workload), primary, wall_ms)):
+        findings.append(finding)
     return replace(
         status,
         state=state,
@@ -100,7 +104,8 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
         wrote_ms=primary.wrote_ms if primary else 0,
         activity=Activity(primary.used_bytes, primary.connections) if primary else None,
         queues=primary.queues if primary else None,
-        problems=() if state == "stopped" else tuple(_findings(name, primary, reports)),
+        archive=ArchiveStatus(latest_ms=primary.archived_ms if primary else 0),
+        problems=() if state == "stopped" else tuple(findings),
     )
 
 

@@ -3,7 +3,8 @@
 The process that supervises the replica opens the volume before it starts Redis. The record has the *term*, which names the
 primary that the replica last knew, and the *position*, an epoch and a replication offset that say how recent the data is. After
 all replicas have restarted, the one with the highest position becomes the primary. So a position must never claim more than the
-AOF holds. The folder SNAPSHOT has the dump and the record that a backup copies and a restore brings back.
+AOF holds. The folder SNAPSHOT has what a backup copies and a restore brings back: a record, and a dump unless the data is in the
+Redis's archive.
 """
 
 from __future__ import annotations
@@ -24,10 +25,10 @@ logger = logging.getLogger("loggos.redis")
 
 RECORD: Final = "position.json"
 DUMP: Final = "dump.rdb"
-# The single AOF of Redis 6.2. Later versions move it into _AOF_FOLDER. All versions accept an RDB dump under this name.
-_AOF: Final = "appendonly.aof"
+# The single AOF of Redis 6.2. Later versions move it into AOF_FOLDER. All versions accept an RDB dump under this name.
+AOF: Final = "appendonly.aof"
 _RECORD_BYTES: Final = 512  # One sector, so that overwriting it in place is atomic and works on a full disk.
-_AOF_FOLDER: Final = "appendonlydir"
+AOF_FOLDER: Final = "appendonlydir"
 _CHECKSUM_BYTES: Final = 8  # An RDB dump ends with a checksum of this size, which may be all zeros.
 _CHUNK_BYTES: Final = 1 << 20
 _UNRECORDED: Final = Position(0, 1)  # The position of data that came without a record. It outranks only an empty volume.
@@ -40,6 +41,9 @@ class Record(msgspec.Struct):
     position: Position = EMPTY
     # Identifies, by its time, the version of the specification under which the replica was last a primary or a standby, or is 0.
     witnessed_ms: int = 0
+    # The id of the volume on which the replica has last had the Redis's data. A record that came from a backup has another.
+    volume: int = 0
+    dumped_ms: int = 0  # the Unix time of the backup's dump that the data comes from, or 0
 
 
 def read_record(folder: Path) -> Record | None:
@@ -61,7 +65,7 @@ class Volume:
         self._file = os.open(folder / RECORD, os.O_WRONLY | os.O_CREAT, 0o600)
         for abandoned in (*folder.glob("temp-*.rdb"), *folder.glob("temp-*.aof")):  # A Redis that was killed leaves these behind.
             abandoned.unlink()
-        if (folder / _AOF).exists() or any(folder.glob(f"{_AOF_FOLDER}/*.manifest")):
+        if (folder / AOF).exists() or any(folder.glob(f"{AOF_FOLDER}/*.manifest")):
             self._cut_zeros()
         elif self.record.witnessed_ms:
             # The replica has had data, so a missing AOF is a loss.
@@ -70,12 +74,12 @@ class Volume:
         elif (folder / SNAPSHOT / DUMP).exists():
             # The volume was restored from a backup.
             snapshot = read_record(folder / SNAPSHOT) or Record(position=_UNRECORDED)
-            self._begin_with(folder / SNAPSHOT / DUMP, snapshot.position)
+            self._begin_with(folder / SNAPSHOT / DUMP, Record(position=snapshot.position, dumped_ms=snapshot.dumped_ms))
         elif self.record.position == _UNRECORDED and (folder / DUMP).exists():
             # A dump without a record was brought here from another Redis.
-            self._begin_with(folder / DUMP, _UNRECORDED)
+            self._begin_with(folder / DUMP, Record(position=_UNRECORDED))
         else:
-            self.record = Record(self.record.term)
+            self.record = Record(self.record.term, volume=self.record.volume)
         self.write()
         self.sync()
 
@@ -94,32 +98,44 @@ class Volume:
 
     def clear(self) -> None:
         """Delete the AOF, and record that the volume is empty."""
-        self.record = Record(self.record.term)
+        self.record = Record(self.record.term, volume=self.record.volume)
         self.write()
         self.sync()
-        (self._folder / _AOF).unlink(missing_ok=True)
+        (self._folder / AOF).unlink(missing_ok=True)
         with suppress(FileNotFoundError):
-            shutil.rmtree(self._folder / _AOF_FOLDER)
+            shutil.rmtree(self._folder / AOF_FOLDER)
         self.is_damaged = False
 
-    def _begin_with(self, dump: Path, position: Position) -> None:
-        """Rename a dump to be the AOF, and record its position. With an AOF configured, Redis would ignore the dump itself."""
+    def replace_data(self, aof: Path, position: Position) -> None:
+        """Make a durable file in the volume the AOF. After a crash in between, the volume counts as empty."""
+        self.clear()
+        aof.rename(self._folder / AOF)
+        folder = os.open(self._folder, os.O_RDONLY)
+        try:
+            os.fsync(folder)
+        finally:
+            os.close(folder)
+        self.record.position = position
+
+    def _begin_with(self, dump: Path, record: Record) -> None:
+        """Rename a dump to be the AOF, and store its record. With an AOF configured, Redis would ignore the dump itself."""
         logger.info("the data comes from %s", dump)
-        self.record = Record(self.record.term, position)
+        record.term = self.record.term
+        self.record = record
         self.write()
         self.sync()
-        dump.rename(self._folder / _AOF)
+        dump.rename(self._folder / AOF)
 
     def _cut_zeros(self) -> None:
         """Cut off the zeros that a power cut leaves in place of the last writes. Redis itself cuts off an unfinished command."""
-        increments = self._folder.glob(f"{_AOF_FOLDER}/*.incr.aof")
-        last = max(increments, key=_increment_number, default=self._folder / _AOF)
+        increments = self._folder.glob(f"{AOF_FOLDER}/*.incr.aof")
+        last = max(increments, key=_increment_number, default=self._folder / AOF)
         if not last.exists():
             return
         size = last.stat().st_size
         cut = _final_zeros(last)
         # The single AOF may be a renamed dump, whose checksum must stay.
-        harmless_zeros = _CHECKSUM_BYTES if last.name == _AOF else 0
+        harmless_zeros = _CHECKSUM_BYTES if last.name == AOF else 0
         if cut > harmless_zeros:
             logger.warning("the last %d bytes of %s are zeros, as after a power cut, and are cut off", cut, last)
             os.truncate(last, size - cut)

@@ -14,8 +14,9 @@ from loggos.deployment.workloads.stored_data import provide_bucket
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.agent.node_ca import trusting
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.rules.buckets import s3_servers
+from loggos.fleet.rules.buckets import reserved_bucket_problem, s3_servers
 from loggos.fleet.runner.layout import Layout
+from loggos.fleet.specs.levels import REDIS_ARCHIVE_LEVEL
 from loggos.fleet.state.applications import is_release_command
 from loggos.protocols.s3_variables import CA_VARIABLES, KEY_VARIABLES, s3_variables
 from loggos.security.access_keys import derived_secret
@@ -45,7 +46,10 @@ class BucketStep:
 
     async def __call__(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Return the launch with the bucket's settings. Raises LoggosError or OSError."""
-        bucket = managed_of(spec).archive(spec.name) or spec.bucket
+        if problem := reserved_bucket_problem(spec.bucket):
+            raise LaunchError(problem)
+        write_archive = self._write_archive(spec)
+        bucket = managed_of(spec).archive(spec.name) or write_archive or spec.bucket
         if not bucket:
             return launch
         endpoint = self._nearest_endpoint()
@@ -54,7 +58,8 @@ class BucketStep:
         owner = spec.application if spec.bucket else ""
         application = self._agent.machine.applications.get(owner)
         needs_no_grant = self._trusted_cas is not None and application is not None and application.is_preview
-        await self._store.in_thread(lambda files: provide_bucket(files, bucket, owner, must_own=needs_no_grant))
+        if not write_archive:
+            await self._store.in_thread(lambda files: provide_bucket(files, bucket, owner, must_own=needs_no_grant))
         variables = s3_variables(endpoint, *await self._access_key(task, spec, bucket))
         variables["AWS_STORAGE_BUCKET_NAME"] = bucket
         if self._trusted_cas is not None:
@@ -63,6 +68,12 @@ class BucketStep:
             launch = replace(launch, files={**launch.files, CA_FILE: ca_bundle(self._trusted_cas())})
             launch = trusting(launch, self._trusted_cas())
         return replace(launch, environment=with_defaults(launch.environment, variables))
+
+    def _write_archive(self, spec: WorkloadSpec) -> str:
+        """Return the bucket to which a Redis copies its writes, or "" if the cluster cannot offer it one."""
+        agent = self._agent
+        has_files = "files" in agent.config.services or bool(s3_servers(agent.members))
+        return managed_of(spec).write_archive(spec.name) if has_files and agent.log.level >= REDIS_ARCHIVE_LEVEL else ""
 
     async def _access_key(self, task: Task, spec: WorkloadSpec, bucket: str) -> tuple[str, str]:
         managed = managed_of(spec)

@@ -19,8 +19,7 @@ from loggos.deployment.workloads.endpoints import APP_DESTROY, APP_INVENTORY, De
 from loggos.fleet.agent.calls import Routes, allows, commit, require, require_submit
 from loggos.fleet.api.admission import require_bucket
 from loggos.fleet.managed.names import SEED_PREFIX
-from loggos.fleet.managed.postgres.names import archive_bucket
-from loggos.fleet.managed.registry import is_database, managed_of
+from loggos.fleet.managed.registry import archives_of, is_database, managed_of
 from loggos.fleet.removal.views import Inventory, Item
 from loggos.fleet.specs.levels import RELEASES_LEVEL
 from loggos.fleet.state.applications import prefix_of, scope_of
@@ -124,7 +123,8 @@ class RemovalApi:
         stays = await self._volumes(call, f"{name}/")
         if machine.secret_version(SEED_PREFIX + name):  # it is or was a database
             # The archive holds the database's backups.
-            stays += await self._directory("archive", archive_bucket(name))
+            for bucket in archives_of(name):
+                stays += await self._directory("archive", bucket)
         if workload is None:
             return Inventory(stays=tuple(stays))
         spec = machine.spec_of(workload)

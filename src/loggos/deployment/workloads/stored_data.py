@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.machine.volume_copies import COPIES_FOLDER
 from loggos.fleet.managed.names import ARCHIVE_PREFIX
-from loggos.fleet.managed.postgres.names import archive_bucket
-from loggos.fleet.managed.registry import DATABASES
+from loggos.fleet.managed.redis.names import ARCHIVE_PREFIX as REDIS_ARCHIVE_PREFIX
+from loggos.fleet.managed.registry import DATABASES, archives_of
 from loggos.fleet.removal.views import Item
 from loggos.fleet.rules.buckets import CREATOR, bucket_problem, is_preview_bucket
 from loggos.fleet.state.applications import prefix_of
@@ -81,10 +81,11 @@ def stored_items(files: WebHdfs, application: str, databases: Collection[str]) -
 
     `databases` are the names of the databases that the application is known to have or to have had.
     """
-    archives = {archive_bucket(name) for name in databases}
+    archives = {bucket for name in databases for bucket in archives_of(name)}
+    prefixes = (ARCHIVE_PREFIX + prefix_of(application), REDIS_ARCHIVE_PREFIX + prefix_of(application))
     for path, status in list(files.listing("/")):
         name = path.removeprefix("/")
-        if name in archives or name.startswith(ARCHIVE_PREFIX + prefix_of(application)):
+        if name in archives or name.startswith(prefixes):
             yield Item("archive", path, size_of(files, path))
         elif status["type"] == "DIRECTORY" and not bucket_problem(name):
             with suppress(FileNotFoundError):

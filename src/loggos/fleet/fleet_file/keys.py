@@ -47,7 +47,13 @@ from loggos.fleet.fleet_file.values import (
 )
 from loggos.fleet.fleet_file.volumes import read_volumes, volume_words
 from loggos.fleet.managed.registry import WITH_TABLES, managed_of
-from loggos.fleet.rules.buckets import bucket_problem, bucket_url_problem, public_patterns, public_problem
+from loggos.fleet.rules.buckets import (
+    bucket_problem,
+    bucket_url_problem,
+    public_patterns,
+    public_problem,
+    reserved_bucket_problem,
+)
 from loggos.fleet.rules.trials import NO_TRIAL_MS
 from loggos.fleet.specs.bounds import COUNT_MAX, GPUS_MAX
 from loggos.fleet.specs.goal import goal_of
@@ -86,7 +92,7 @@ def _read_cpu(section: Section, spec: WorkloadSpec) -> int:
 
 def _parse_bucket(value: object) -> str:
     name = values.parse_text(value)
-    if problem := bucket_problem(name):
+    if problem := bucket_problem(name) or reserved_bucket_problem(name):
         raise InputError(problem)
     return name
 

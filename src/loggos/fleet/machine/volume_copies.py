@@ -105,7 +105,6 @@ def restore_volumes(fleet: FleetStateMachine, copied_ms: Callable[[str], int | N
     paths = {volume.id: copy_path(volume) for volume in lost}
     copies = {volume_id: path for volume_id, path in paths.items() if path in needed and copied_ms(path) is not None}
     copies = _with_newest_first(fleet, copies, copied_ms)
-    copied = {volume.workload for volume in lost if volume.id in copies}
     for volume in lost:
         if volume.id in copies:
             fleet.refill_volume(volume, copies[volume.id], wall_ms)
@@ -113,5 +112,5 @@ def restore_volumes(fleet: FleetStateMachine, copied_ms: Callable[[str], int | N
             # This volume has no copy, perhaps because its machine was replaced. A database's replica can still start empty, and
             # get its data from the archive or from the replicas that have copies.
             managed = managed_of(fleet.spec_of(row))
-            if managed.archive(row.name) or (managed.is_database and row.name in copied):
+            if managed.archive(row.name) or managed.write_archive(row.name):
                 fleet.refill_volume(volume, "", wall_ms)

@@ -11,6 +11,7 @@ STATUS_ZNODE: Final = "archive"  # below the database's namespace
 FLUSHED_ZNODE: Final = "flushed"  # the generation and the last segment of the latest flush, with a space between
 WANTED_ZNODE: Final = "base_backup_wanted"  # the time in ms at which a user has last asked for a base backup
 POSITION_S: Final = 2.0  # for a primary to say how far it has written, while a user waits
+REDIS_FLUSH_S: Final = 5.0  # for a Redis to archive its latest writes, while a user or the shipping of WAL waits
 FLUSH_S: Final = 120.0  # more than an agent waits for a fail-over and for the archiving
 
 

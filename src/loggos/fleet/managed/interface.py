@@ -106,6 +106,13 @@ class Managed:
         """Return the bucket from which it recovers by itself, or "" if backups treat its volumes like any other."""
         return ""
 
+    def write_archive(self, name: str) -> str:
+        """Return the bucket to which it copies its writes, or "". Unlike with `archive`, backups also copy its volumes.
+
+        It starts even while that bucket is unavailable, and creates the bucket itself.
+        """
+        return ""
+
     def source(self, spec: WorkloadSpec) -> str:
         """Return the workload from whose archive it is created, or ""."""
         return ""

@@ -44,6 +44,11 @@ def is_database(spec: WorkloadSpec) -> bool:
     return managed_of(spec).is_database
 
 
+def archives_of(name: str) -> list[str]:
+    """Return the buckets in which a database of this name keeps its archive, one for each kind that it may be."""
+    return [kind.archive(name) or kind.write_archive(name) for kind in DATABASES]
+
+
 def proxy_among(specs: Iterable[WorkloadSpec]) -> WorkloadSpec | None:
     """Return the proxy's specification, if it is one of these."""
     return next(filter(PROXY_SERVICE.describes, specs), None)

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.names import ARCHIVE_PREFIX
+from loggos.fleet.managed.redis.names import ARCHIVE_PREFIX as REDIS_ARCHIVE_PREFIX
 from loggos.fleet.rules.route_owners import bucket_claims
 from loggos.fleet.specs.bounds import NAME_CHARS_MAX
 from loggos.fleet.specs.workloads import BUCKET_NAME, WorkloadSpec
@@ -43,6 +44,11 @@ def bucket_problem(name: str) -> str:
     if not BUCKET_NAME.fullmatch(name):
         return "a bucket's name has 3 to 63 lower-case letters, digits, '-' and '.': write it like \"shop-uploads\""
     return ""
+
+
+def reserved_bucket_problem(name: str) -> str:
+    """Return why a bucket is not for workloads, or "". The state machine does not ask this, since old logs may have the name."""
+    return f"Loggos itself uses /{name}: choose another bucket" if name.startswith(REDIS_ARCHIVE_PREFIX) else ""
 
 
 def preview_bucket_prefix(application: str) -> str:

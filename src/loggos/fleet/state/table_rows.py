@@ -327,6 +327,7 @@ class Volume(Record, frozen=True):
     user: str = ""  # who applied the revision that last had it
     created_wall_ms: int = 0
     source: str = ""  # from where a restore fills it
+    is_from_cluster_restore: bool = False  # It replaces a volume that was lost with the whole cluster.
 
     @property
     def label(self) -> str:

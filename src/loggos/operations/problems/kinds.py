@@ -73,6 +73,7 @@ KINDS: Final = {
     "database_extension_missing": Kind("fleet", _WARNING, REBOOT_S, "workload"),
     "database_archive_failing": Kind("fleet", _WARNING, REBOOT_S, "workload"),
     "database_rotating": Kind("fleet", _WARNING, WORK_S, "workload"),
+    "redis_not_archived": Kind("fleet", _WARNING, REBOOT_S, "workload"),
     "redis_memory": Kind("fleet", _WARNING, BLIP_S, "workload"),
     "redis_persistence": Kind("fleet", _CRITICAL, BLIP_S, "workload"),
     "release_failed": Kind("fleet", _WARNING, AT_ONCE, "application"),

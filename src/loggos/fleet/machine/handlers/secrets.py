@@ -25,6 +25,7 @@ from loggos.fleet.specs.bounds import (
     SECRETS_MAX,
     clipped,
 )
+from loggos.fleet.specs.levels import REDIS_ARCHIVE_LEVEL
 from loggos.fleet.specs.workloads import REMOVED_SUFFIX, WorkloadSpec
 from loggos.fleet.state.applications import (
     APPLICATIONS_LEVEL,
@@ -77,7 +78,8 @@ class SecretHandlers(ReleaseHandlers):
         elif spec.is_run_as_submitter and submitter:
             user = submitter
         managed = managed_of(spec)
-        if managed.archive(spec.name) and not spec.acts_for_submitter:
+        writes_archive = stamps.level >= REDIS_ARCHIVE_LEVEL and managed.write_archive(spec.name)
+        if (managed.archive(spec.name) or writes_archive) and not spec.acts_for_submitter:
             submitter = NODE_USER  # lends only the archive, which must outlast every user
         application = self.applications.get(spec.application)
         has_own_bucket = application is not None and application.is_preview and is_preview_bucket(spec.application, spec.bucket)

@@ -120,9 +120,10 @@ class VolumeHandlers(RevisionSteps):
     def refill_volume(self, volume: Volume, source: str, wall_ms: int = 1) -> Volume:
         """Replace a volume of a restored state by one that any node may create from `source`, and return that."""
         self.volumes.drop(volume.id)
-        return self._add_successor(volume, source, wall_ms)
+        return self._add_successor(volume, source, wall_ms, is_from_cluster_restore=True)
 
-    def _add_successor(self, volume: Volume, source: str, wall_ms: int) -> Volume:
+    def _add_successor(self, volume: Volume, source: str, wall_ms: int, *, is_from_cluster_restore: bool = False) -> Volume:
         fresh = replace(volume, id=self._next_id("volume", wall_ms), node=0, state=VolumeState.NEW, source=source)
+        fresh = replace(fresh, is_from_cluster_restore=is_from_cluster_restore)
         self.volumes.put(fresh)
         return fresh

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.interface import Managed
-from loggos.fleet.managed.redis.names import login_variables, namespace_of
+from loggos.fleet.managed.redis.names import archive_bucket, login_variables, namespace_of
 
 if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
@@ -44,6 +44,10 @@ class _Redis(Managed):
     def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
         """Return the names of the environment variables that a client of this Redis gets."""
         return login_variables(prefix, url="", user="", password="", authority="", is_only=is_only)  # only the names count
+
+    def write_archive(self, name: str) -> str:
+        """Return the bucket to which the primary copies its append-only file."""
+        return archive_bucket(name)
 
     def znodes(self, name: str) -> str:
         """Return the znode below which the replicas may write."""
