@@ -100,3 +100,5 @@ def _facts(view: DatabaseView) -> Iterator[tuple[str, str]]:
         yield "earliest restore", _moment(view.archive.earliest_ms)
         yield "last archived", _moment(view.archive.latest_ms)
         yield "last base backup", _moment(view.archive.base_backup_ms)
+    elif view.archive.latest_ms:
+        yield "last archived", _moment(view.archive.latest_ms)

@@ -153,7 +153,7 @@ def delete_archive(
     cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
-    """Delete the base backups and the WAL of a database that is gone.
+    """Delete the archive of a PostgreSQL database or a Redis that is gone.
 
     The database must be stopped, and its volumes deleted. Until this command, a database of that name recovers from the archive.
     Afterwards it starts empty.

@@ -107,6 +107,24 @@ def test_a_failing_archive_is_reported_and_an_empty_redis_waits_for_it(tmp_path)
         assert group.keys() == {"archived", "dumped"}
 
 
+@pytest.mark.parametrize("program", SERVERS)
+def test_a_backup_drops_deleted_values_from_the_archive_and_then_sends_nothing(tmp_path, program):
+    def contents():
+        return {key: bucket.read(key, 0) for key in bucket.sizes("") if ".backup." not in key}
+
+    with running_group(tmp_path, program) as group:
+        bucket = start_archiving(group, 0)
+        for key in "first-customer", "second-customer":
+            archive(group, key)
+            assert key.encode() in b"".join(contents().values())
+            group.call(0, "DEL", key)
+            group.snapshot(0)
+            assert key.encode() not in b"".join(contents().values())
+        before = contents()
+        group.snapshot(0)
+        assert contents() == before
+
+
 @needs_redis
 def test_a_cache_is_not_archived(tmp_path):
     with running_group(tmp_path, REDIS) as group:

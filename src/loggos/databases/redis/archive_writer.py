@@ -131,6 +131,8 @@ class ArchiveWriter:
         self._written_ms = 0
         self._wants_successor = False
         self._wants_pruning = False
+        self.is_renewing = False  # A successor was asked for, and is not whole yet.
+        self.changes = 0  # rises whenever Redis may have had a write that is no test
         self.complete_ms = 0  # The archive has every write before this Unix time. It is 0 until the first chain is whole.
 
     @property
@@ -143,6 +145,11 @@ class ArchiveWriter:
         """Give up the chains. The next `observe` begins another."""
         self._drop(self._current)
         self._drop(self._successor)
+
+    def renew(self) -> None:
+        """Replace the current chain by a copy of the AOF as it is from now on."""
+        self._drop(self._successor)
+        self.is_renewing = True
 
     def observe(self, written_ms: int, aof_bytes: int, *, may_begin: bool) -> None:
         """Find out what is to be done, without calling the bucket.
@@ -163,7 +170,9 @@ class ArchiveWriter:
             self.complete_ms = current.complete_ms
         # Only a write begins a successor, so that an idle Redis sends nothing after a rewrite.
         is_outgrown = current is None or (current.due_bytes > 0 and current.end > limit_bytes)
-        self._wants_successor = is_outgrown and self._successor is None and may_begin
+        if current is None or current.due_bytes:
+            self.changes += 1
+        self._wants_successor = (is_outgrown or self.is_renewing) and self._successor is None and may_begin
 
     def work(self, budget_s: float) -> None:
         """Upload what is due, for about `budget_s` in each chain, and delete what a finished successor replaces."""
@@ -196,7 +205,7 @@ class ArchiveWriter:
             self.complete_ms = 0
             raise OSError("some of its files were deleted, so it is being written again")
         self._bucket.write(point.bookmark_key, b"")
-        self._wants_pruning = True
+        self._prune(Listing.of(self._bucket), current.chain)  # so that this backup does not hold the last one's chain
 
     def _begin_successor(self) -> None:
         listing = Listing.of(self._bucket)
@@ -217,6 +226,7 @@ class ArchiveWriter:
             self._drop(self._current)
             self._current = successor
             self._successor = None
+            self.is_renewing = False
             self.complete_ms = successor.complete_ms
             self._wants_pruning = True
 

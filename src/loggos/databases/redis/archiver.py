@@ -2,17 +2,23 @@
 
 While the replica is the primary, the archiver looks at the append-only file (AOF) after some of the launcher's steps. It has no
 timer of its own, and uses a thread only if there is something to upload. The outcome goes into the replica's report.
+
+An AOF keeps the values of deleted keys until Redis rewrites it, which a quiet Redis may never do. So a backup first *renews* the
+archive: Redis rewrites its AOF, and a fresh chain copies the result. Otherwise no backup could ever be rid of such values.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import closing, suppress
+from dataclasses import dataclass
 from time import monotonic, time_ns
 from typing import Final, NamedTuple
 
 from loggos.databases.redis.archive import Bucket
-from loggos.databases.redis.archive_writer import ArchiveWriter
+from loggos.databases.redis.archive_writer import SLACK_BYTES, ArchiveWriter
+from loggos.databases.redis.connection import RedisError
 from loggos.databases.redis.instance import volume_path
 from loggos.databases.redis.pace import CALM_STEP_S, LATE_S
 from loggos.databases.redis.replica import Replica
@@ -23,6 +29,8 @@ INTERVAL_S: Final = 2 * CALM_STEP_S - LATE_S  # between two pieces: every second
 WORK_S: Final = 2.0  # how long one chain is written before the other has its turn
 FINISH_S: Final = 5.0  # for the last writes of a primary that stops
 _POSTPONED_MS: Final = 3_000  # While the disk is busy, Redis may acknowledge a write this long before it appends it.
+# A backup renews the archive of a Redis above SLACK_BYTES only this long after the last renewal, which suits daily backups.
+RENEWAL_MS: Final = 20 * 3_600_000
 _REQUESTS_MAX: Final = 64  # flushes that wait, including those whose callers have given up
 
 
@@ -32,6 +40,15 @@ class _Request(NamedTuple):
     asked_ms: int
     is_backup: bool
     answer: asyncio.Future[bytes]
+
+
+@dataclass
+class _Renewal:
+    """A renewal, from the time at which Redis began its rewrite. `changes` is the writer's count before that."""
+
+    begun_ms: int
+    changes: int
+    is_rewritten: bool = False
 
 
 class Archiver:
@@ -47,6 +64,7 @@ class Archiver:
         self._due_s = 0.0
         self._aof_bytes = 0
         self._requests: list[_Request] = []
+        self._renewal: _Renewal | None = None  # the last one of this term
 
     def after_step(self) -> None:
         """Begin a pass if one is due. The step has just confirmed the replica's role."""
@@ -105,6 +123,7 @@ class Archiver:
         if self._writer is not None and (not replica.report.leads or self._writer.epoch != epoch):
             self._writer.close()
             self._writer = None
+            self._renewal = None
         if self._bucket is None or not replica.report.leads:
             self._refuse("it is not a primary that has an archive")
             return
@@ -119,6 +138,10 @@ class Archiver:
         written_ms = replica.info_ms - (0 if info["aof_buffer_length"] == "0" else _POSTPONED_MS)
         # A promoted standby's files are outdated until the rewrite that follows its copy from the former primary.
         is_stored = info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == "0"
+        renewal = self._renewal
+        if renewal and not renewal.is_rewritten and is_stored and replica.info_ms > renewal.begun_ms:
+            renewal.is_rewritten = True
+            writer.renew()
         writer.observe(written_ms, self._aof_bytes, may_begin=is_stored and replica.is_serving)
         if writer.has_work:
             await asyncio.to_thread(writer.work, WORK_S)
@@ -132,9 +155,28 @@ class Archiver:
         if done and not self._replica.is_serving:
             self._refuse("it may no longer be the primary")
             return
-        if any(request.is_backup for request in done):
+        self._confirm([request for request in done if not request.is_backup])
+        backups = [request for request in done if request.is_backup]
+        if backups and await self._is_renewed(writer, backups[0].asked_ms):
             await asyncio.to_thread(writer.bookmark)
-        for request in done:
+            self._confirm(backups)
+
+    async def _is_renewed(self, writer: ArchiveWriter, asked_ms: int) -> bool:
+        """Return whether the archive is fit for a backup that was asked for at `asked_ms`. Begin a renewal if it needs one."""
+        replica = self._replica
+        if last := self._renewal:
+            if not last.is_rewritten or writer.is_renewing:
+                return False
+            is_too_costly = self._aof_bytes > SLACK_BYTES and asked_ms < last.begun_ms + RENEWAL_MS
+            if asked_ms <= last.begun_ms or last.changes == writer.changes or is_too_costly:
+                return True
+        with closing(replica.connect_server()) as redis, suppress(RedisError):  # If it is busy rewriting, try again later.
+            await redis.call("BGREWRITEAOF")
+            self._renewal = _Renewal(time_ns() // 1_000_000, writer.changes)
+        return False
+
+    def _confirm(self, requests: list[_Request]) -> None:
+        for request in requests:
             if request in self._requests:
                 self._requests.remove(request)
                 request.answer.set_result(b"")

@@ -136,7 +136,7 @@ def claim_obstacle(instance: Instance, reports: Collection[InstanceState]) -> st
         cause = f"Replica {' or '.join(map(str, absent))} may have the newest data, so no other becomes the primary."
         advice = " To use that data, give it `replicas = 3` and three nodes until it is ready." if instance.dormant else ""
     removals = " and ".join(f"`loggos volume rm {name}/{replica} --start-empty`" for replica in absent)
-    return f"{cause}{advice} To delete the data for good, run {removals}."
+    return f"{cause}{advice} To give up those files and continue from the other replicas or the archive, run {removals}."
 
 
 def may_claim(instance: Instance, own: InstanceState, others: Collection[InstanceState], waited_s: float) -> bool:

@@ -88,8 +88,7 @@ class Replica:
         # which is how long Sentinel waits for a silent primary, during such starvation.
         self.clock = clock
         self.down_after_s: int = DOWN_AFTER_S
-        admin = Connection(self.host, own_port(), self.tls, names.ADMIN, instance.admin_password, clock=clock)
-        self.server = Program(admin, instance.program, "redis.conf")
+        self.server = Program(self.connect_server(), instance.program, "redis.conf")
         sentinel_port = own_port(names.SENTINEL_PORT)
         sentinel = Connection(self.host, sentinel_port, self.tls, instance.admin_password, timeout_s=1, clock=clock)
         self.sentinel = Program(sentinel, instance.program, "sentinel.conf", "--sentinel")
@@ -138,6 +137,10 @@ class Replica:
         if not all(other.is_settled for other in self._others):
             return STEP_S
         return LEASE_STEP_S if self.report.leads and self.instance.others else CALM_STEP_S
+
+    def connect_server(self) -> Connection:
+        """Return a further connection to Redis as its administrator, for another task."""
+        return Connection(self.host, own_port(), self.tls, names.ADMIN, self.instance.admin_password, clock=self.clock)
 
     def connect_sentinel(self) -> Connection:
         """Return a further connection to Sentinel, for another task."""

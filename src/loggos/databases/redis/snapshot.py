@@ -27,6 +27,7 @@ from loggos.fleet.managed.redis import names
 
 POLL_S: Final = 0.1
 ANSWER_S: Final = 60.0  # the timeout of each command to Redis
+BOOKMARK_S: Final = 300.0  # for the primary to rewrite and archive all of its data. It leaves as long for a dump.
 
 
 async def _await_idle(redis: Connection) -> dict[str, str]:
@@ -44,7 +45,7 @@ async def _bookmark(instance: Instance, record: Record) -> None:
     hosts[instance.own.host, own_port()] = (local_host(os.environ["LOGGOS_HOST"]), instance.own.api_port)
     if record.term.address not in hosts:
         raise RedisError("it has no primary")
-    with closing(Connection(*hosts[record.term.address], trusting(instance), timeout_s=ANSWER_S)) as launcher:
+    with closing(Connection(*hosts[record.term.address], trusting(instance), timeout_s=BOOKMARK_S)) as launcher:
         await launcher.demand(BOOKMARK, instance.admin_password)
 
 

@@ -23,6 +23,7 @@ from loggos.base.sizes import format_size
 from loggos.fleet.code.request import CACHES
 from loggos.fleet.managed.postgres.disk_record import SPACE_ZNODE, DatabaseUsage, Stage, marker_name
 from loggos.fleet.managed.postgres.names import namespace_of
+from loggos.fleet.managed.redis.names import ARCHIVE_PREFIX as REDIS_ARCHIVE_PREFIX
 from loggos.operations.problems.grouping import Found
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.visibility import FREE_SPACE, WHAT_FILLS
@@ -257,6 +258,9 @@ def _of_bucket(name: str, contents: Contents) -> _Advice:
     if name.startswith(ARCHIVE_PREFIX):
         remedy = f"{listing}. Lower that database's `retention`, or {_ENLARGE}. Deleting its files would prevent restores"
         return _Advice(f"the database's archive /{name}", remedy)
+    if name.startswith(REDIS_ARCHIVE_PREFIX):
+        remedy = f"{listing}. Delete keys that the Redis does not need, or {_ENLARGE}. Deleting its files would prevent restores"
+        return _Advice(f"the archive of a Redis, /{name}", remedy)
     if name == _CODE_BUCKET:
         remedy = f"{listing}. Remove the applications that are not needed with `loggos fleet destroy`, or {_ENLARGE}"
         return _Advice(f"the deployed code in /{name}", remedy)

@@ -41,7 +41,7 @@ _KINDS_BY_SECTION: Final = {
         "database_rotating",
     ),
     "the-database-is-damaged": ("database_damaged",),
-    "redis-is-full-or-cannot-save": ("redis_memory", "redis_persistence"),
+    "redis-is-full-or-cannot-save": ("redis_memory", "redis_persistence", "redis_not_archived"),
     "a-machine-is-down": ("node_down", "nodes_disconnected", "process_down", "crash_loop", "runner_down"),
     "the-cluster-has-no-leader-or-refuses-writes": ("no_quorum", "diverged"),
     "the-disk-is-full-or-filling": ("disk_full", "disk_nearly_full", "volume_filling", "capacity_forecast"),
