@@ -22,6 +22,7 @@ from loggos.cli.db_views import find_database, status_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet.session import exec_command, run_database_session
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
+from loggos.databases.postgres.differences import ACCEPTABLE
 from loggos.fleet.managed.views import DatabaseView
 
 FAILOVER_S: Final = 35.0  # A command waits this long for a database to get a primary.
@@ -39,6 +40,33 @@ _Without = Annotated[
         metavar="NAMES",
         show_default=False,
         help="Leave out these extensions, or schemas that the dump lacks, and what needs them. Separate names by commas",
+    ),
+]
+_AsRole = Annotated[
+    list[str] | None,
+    Option(
+        "--as-role",
+        metavar="NAMES",
+        show_default=False,
+        help="The application's role in the source, and its groups, separated by commas; or owner, if it owned the tables",
+    ),
+]
+_Collation = Annotated[
+    str,
+    Option(
+        "--collation",
+        metavar="NAME",
+        show_default=False,
+        help="Sort text by an ICU locale such as en-US, or by code point with C.UTF-8 or C [default: as the source]",
+    ),
+]
+_Accept = Annotated[
+    list[str] | None,
+    Option(
+        "--accept",
+        metavar="KINDS",
+        show_default=False,
+        help=f"Import despite these differences from the source, separated by commas: {', '.join(ACCEPTABLE)}",
     ),
 ]
 
@@ -91,16 +119,22 @@ def import_dump(
     name: DatabaseName,
     file: Annotated[str, Argument(metavar="FILE", help="A dump of pg_dump: plain, custom or tar. - is standard input")],
     without: _Without = None,
+    as_role: _AsRole = None,
+    collation: _Collation = "",
+    accept: _Accept = None,
     cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Load a dump from any PostgreSQL, whole or not at all.
 
-    The application's role gets all objects, whatever their owners. The dump runs as the superuser, which needs that grant.
-    The command prints what may differ from the source, such as the order of text.
+    If the database could answer differently from its source, as by the order of text or by row-level security, nothing is
+    imported, and the error names the option that decides. The dump runs as the superuser, which needs that grant.
 
     Example: loggos db import notes.db latest.dump
     """
+    for kind in _separated(accept):
+        if kind not in ACCEPTABLE:
+            raise InputError(f"--accept {kind}: this is no kind of difference: use any of {', '.join(ACCEPTABLE)}")
     if os.path.isdir(file):
         raise InputError(f"{file} is a directory: run `pg_restore --create -f - {file} | loggos db import {name} -`")
     try:
@@ -108,11 +142,18 @@ def import_dump(
     except OSError as error:
         raise InputError(f"cannot read {file}: {error.strerror}") from None
     with opened as source:
-        names = ",".join(without or ()).replace(",", " ").split()
-        command = ["import", *(f"--without={left_out}" for left_out in names)]
+        lists = {"--without": without, "--as-role": as_role, "--accept": accept}
+        command = ["import", *(f"{option}={value}" for option, given in lists.items() for value in _separated(given))]
+        if collation:
+            command.append(f"--collation={collation}")
         if as_json:
             command.append("--json")
         run_database_session(cluster, running_database(cluster, name), command, is_admin=True, no_tty=True, stdin=source.fileno())
+
+
+def _separated(values: list[str] | None) -> list[str]:
+    """Return the names in an option that may be repeated, and whose values are separated by commas."""
+    return [name.strip() for name in ",".join(values or ()).split(",") if name.strip()]
 
 
 def running_database(cluster: ClusterChoice, name: str, *, is_any_kind: bool = False) -> str:

@@ -100,9 +100,10 @@ def test_a_table_with_forced_row_security_goes_out_and_in(fleet, tmp_path):
 
 def test_an_import_leaves_out_the_extensions_that_its_error_names(fleet):
     dump = "SET client_encoding = 'UTF8';\nCREATE EXTENSION IF NOT EXISTS aws_s3;\nCREATE EXTENSION IF NOT EXISTS pg_net;\n"
-    refused = fleet.cli("db", "import", "shop.db", "-", input=dump, check=False)
+    plain = ("db", "import", "shop.db", "-", "--collation", "C.UTF-8", "--accept", "settings,end")
+    refused = fleet.cli(*plain, input=dump, check=False)
     assert refused.returncode == 1 and refused.stderr.endswith("--without aws_s3,pg_net\n"), refused.stderr
-    done = fleet.cli("db", "import", "shop.db", "-", "--without", "aws_s3,pg_net", "--json", input=dump)
+    done = fleet.cli(*plain, "--without", "aws_s3,pg_net", "--json", input=dump)
     assert json.loads(done.stdout)["left_out"]["extensions"] == ["aws_s3", "pg_net"]
 
 

@@ -74,7 +74,7 @@ def test_what_is_no_whole_dump_of_one_database_is_never_committed(dump):
 def test_a_dump_without_comments_loads_and_says_if_its_end_is_unknown(dump, is_proven):
     loaded = Import()
     list(loaded.script(io.BytesIO(dump)))
-    assert any("marks its end" in each for each in loaded.differences()) != is_proven
+    assert any("marks its end" in each.text for each in loaded.differences()) != is_proven
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_a_subscription_is_reported_as_disabled():
     dump = b"CREATE SUBSCRIPTION feed CONNECTION 'host=a' PUBLICATION p WITH (connect = false, slot_name = 'feed');\n"
     assert dump in b"".join(loaded.script(io.BytesIO(dump + COMPLETE)))
     (difference,) = loaded.differences()
-    assert "disabled" in difference and "feed" in difference
+    assert difference.kind == "jobs" and "disabled" in difference.text and "feed" in difference.text
 
 
 @pytest.fixture(scope="module")
@@ -202,7 +202,8 @@ def foreign(server):
 def test_the_application_gets_all_of_a_foreign_dump(server, foreign, form):
     server.renew("citext")
     server.sql(FORGET)
-    report = output(server.session("postgres", "import", data=foreign[form])).decode()
+    options = ("--collation=C", "--accept=settings", "--accept=roles", "--as-role=owner")
+    report = output(server.session("postgres", "import", *options, data=foreign[form])).decode()
     assert "Imported 1 table." in report and "clerk" in report
     assert server.sql(FOREIGN_CHECK, "app").split() == ["3", "7,26,5", "2", "large|2|f", "ours|postgres", "app,postgres"]
 
@@ -212,7 +213,9 @@ def test_the_application_gets_all_of_a_foreign_dump(server, foreign, form):
 def test_a_dump_that_is_cut_short_imports_nothing(server, foreign, form):
     server.renew()
     data = foreign[form]
-    done = server.session("postgres", "import", data=data[: data.index(b"CREATE POLICY") if form == "plain" else -30])
+    cut = data[: data.index(b"CREATE POLICY") if form == "plain" else -30]
+    done = server.session("postgres", "import", "--collation=C", "--accept=settings", data=cut)
+    assert b"could answer differently" not in done.stderr
     assert done.returncode and b"Nothing was imported" in done.stderr and b"Traceback" not in done.stderr, done.stderr
     assert server.sql("SELECT to_regnamespace('shop'), to_regrole('loggos_import')") == "|"
 

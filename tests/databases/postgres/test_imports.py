@@ -1,4 +1,4 @@
-"""An imported database answers as its source did, or the import says what differs.
+"""An imported database answers as its source did, or the import stops.
 
 The sources have the shapes of Heroku, RDS and Supabase, and a real pg_dump dumps them. An extension of PostgreSQL's own stands in
 for each one that only a provider has, and gets that one's name in the dump.
@@ -19,6 +19,9 @@ pytestmark = [pytest.mark.slow, needs_postgres]
 # The names have equal lengths, so that an archive stays valid.
 STAND_INS = {"pg_prewarm": "pg_graphql", "pg_buffercache": "supabase_vault", "dblink": "aws_s3", "pgstattuple": "aws_commons"}
 FORMATS = {"plain": (), "custom": ("--format=custom",), "create": ("--create", "--clean")}
+PLAIN = ("--collation=C", "--accept=settings")  # what a plain dump needs
+AS_OWNER = (*PLAIN, "--as-role=owner")
+COMPUTED_TOO = (*PLAIN, "--accept=computed")
 
 HEROKU = """
 CREATE SCHEMA heroku_ext; GRANT USAGE ON SCHEMA heroku_ext TO PUBLIC;
@@ -85,7 +88,7 @@ SET request.jwt.claims = '{{"sub": "00000000-0000-0000-0000-000000000001"}}';
 INSERT INTO users (email) VALUES ('bob') RETURNING id; DELETE FROM users WHERE email = 'BOB' RETURNING email;
 SELECT policyname FROM pg_policies; SELECT pubname, tablename FROM pg_publication_tables;
 """
-DROP_ROLES = "SELECT 'DROP ROLE ' || rolname FROM pg_roles WHERE rolname !~ '^(pg_|postgres$|app$)' \\gexec\n"
+DROP_ROLES = "SELECT format('DROP ROLE %I', rolname) FROM pg_roles WHERE rolname !~ '^(pg_|postgres$|app$)' \\gexec\n"
 OF_SUPABASE = ("pg_graphql", "supabase_vault")
 
 
@@ -101,8 +104,8 @@ class Old:
     def __init__(self, server):
         self._server = server
 
-    def answers(self, queries):
-        return self._server.sql(queries, "former", "old")
+    def answers(self, queries, user="former"):
+        return self._server.sql(queries, user, "old")
 
     def dump(self, *options, program=("pg_dump", "old")):
         data = subprocess.check_output([*program, "-Upostgres", *options], env=self._server.variables)
@@ -135,17 +138,17 @@ def source(server, script, options=""):
         server.renew()
 
 
-def run_import(server, dump, *without, options=()):
+def run_import(server, dump, *without, options=PLAIN):
     return server.session("postgres", "import", *(f"--without={name}" for name in without), *options, data=dump)
 
 
-def imported(server, dump, *without):
-    report = json.loads(output(run_import(server, dump, *without, options=["--json"])))
+def imported(server, dump, *without, options=PLAIN):
+    report = json.loads(output(run_import(server, dump, *without, options=[*options, "--json"])))
     return report | {"differences": "\n".join(report["differences"])}
 
 
-def refusal(server, dump, *without):
-    done = run_import(server, dump, *without)
+def refusal(server, dump, *without, options=PLAIN):
+    done = run_import(server, dump, *without, options=options)
     assert done.returncode and b"Nothing was imported" in done.stderr, done.stderr
     assert server.sql("SELECT count(*) FROM pg_stat_user_tables") == "0"
     return done.stderr.decode()
@@ -189,7 +192,8 @@ def test_no_function_of_the_application_takes_the_place_of_the_systems(server):
     with source(server, f"CREATE EXTENSION citext; {view}") as old:
         dump = old.dump()
     server.sql("CREATE FUNCTION public.cardinality(int[]) RETURNS int RETURN -1", "app")
-    assert "its operators were not on the search_path" in imported(server, dump)["differences"]
+    assert "its operators were not on the search_path" in refusal(server, dump)
+    imported(server, dump, options=COMPUTED_TOO)
     assert server.sql("TABLE v", "app") == "1"
 
 
@@ -209,7 +213,7 @@ def test_a_database_from_rds_loads_without_amazons_extensions(server, form):
     assert server.sql("SELECT to_regclass('exports'); INSERT INTO orders DEFAULT VALUES RETURNING id", "app") == "2"
     server.sql("DELETE FROM orders WHERE id = 2", "app")
     if form == "plain":
-        assert "lacks the settings of the source's server, roles and database" in report["differences"]
+        assert "does not record the database's settings" in report["differences"]
         assert "TimeZone is" in report["differences"]
     else:
         assert server.sql(queries, "app") == expected == "02.01.2020 05:00:00 JST|it's $1; secret\nformer"
@@ -223,7 +227,7 @@ def test_a_whole_database_from_supabase_loads_without_its_extensions(server, for
         dump = old.dump(program=["pg_dumpall"]) if form == "cluster" else old.dump(*FORMATS[form])
         expected = old.answers(SUPABASE_QUERIES)
     assert "--without supabase_vault,pg_graphql\n" in refusal(server, dump)
-    report = imported(server, dump, *OF_SUPABASE)
+    report = imported(server, dump, *OF_SUPABASE, options=AS_OWNER)
     assert report["left_out"] == {
         "extensions": ["supabase_vault", "pg_graphql"],
         "objects": ['CREATE VIEW vault.decrypted_secrets: relation "vault.secrets" does not exist'],
@@ -241,11 +245,13 @@ def test_the_files_of_supabases_cli_load(server, rows, is_one_file):
         schema = old.cli_schema()
         data = old.cli_data(*rows)
         expected = old.answers(SUPABASE_QUERIES)
+    options = (*AS_OWNER, "--accept=end")
     if is_one_file:
         assert "--without pg_graphql,supabase_vault,auth\n" in refusal(server, schema + data, *OF_SUPABASE)
-        first = second = imported(server, schema + data, *OF_SUPABASE, "auth")
+        first = second = imported(server, schema + data, *OF_SUPABASE, "auth", options=options)
     else:
-        first = imported(server, schema, *OF_SUPABASE)
+        assert "--accept settings,end\n" in refusal(server, schema, *OF_SUPABASE, options=AS_OWNER)
+        first = imported(server, schema, *OF_SUPABASE, options=options)
         assert b"with --without auth\n" in run_import(server, data).stderr
         second = imported(server, data, "auth")
     (foreign_key,) = first["left_out"]["objects"]
@@ -274,19 +280,11 @@ def test_rows_for_a_missing_table_of_the_application_are_never_left_out(server):
     assert 'relation "public.t" does not exist' in refusal(server, dump, "auth")
 
 
-@pytest.mark.parametrize(
-    ("options", "form", "expected"),
-    [
-        ("LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'", "custom", r'collation was sv-SE\..*COLLATE "sv-SE-x-icu"'),
-        ("LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'", "plain", "does not record the source's collation"),
-        ("ENCODING LATIN1", "custom", r"\AHere, upper.*\nThe source's encoding was LATIN1"),
-        ("LOCALE 'C.UTF-8'", "custom", r"\AThis dump lacks the settings[^\n]*\Z"),
-    ],
-)
-def test_the_import_says_how_text_differs(server, options, form, expected):
-    with source(server, r'CREATE TABLE t AS SELECT chr(233) AS U&"\00E9"', options) as old:
-        dump = old.dump(*FORMATS[form])
-    assert re.search(expected, imported(server, dump)["differences"])
+def test_another_encoding_stops_the_import_until_it_is_accepted(server):
+    with source(server, r'CREATE TABLE t AS SELECT chr(233) AS U&"\00E9"', "ENCODING LATIN1") as old:
+        dump = old.dump("--format=custom")
+    assert "--accept encoding\n" in refusal(server, dump, options=())
+    assert "encoding was LATIN1" in imported(server, dump, options=["--accept=encoding"])["differences"]
     assert server.sql(r'SELECT ascii(U&"\00E9") FROM t', "app") == "233"
 
 
@@ -313,6 +311,7 @@ def test_a_setting_that_this_server_rejects_is_named(server):
     script = "UPDATE pg_db_role_setting SET setconfig = '{lc_monetary=xx_XX, of_a_later_version=1, work_mem=8MB}'"
     with source(server, f"ALTER DATABASE old SET work_mem = '8MB'; {script}") as old:
         dump = old.dump("--format=custom", "--dbname=dbname=old options='-c client_min_messages=error'", program=["pg_dump"])
+    assert "--accept settings\n" in refusal(server, dump, options=())
     report = imported(server, dump)
     assert report["settings"] == ["work_mem"]
     assert re.search(r"left out: lc_monetary \(invalid value.*of_a_later_version \(unrecognized", report["differences"])
@@ -338,7 +337,8 @@ def test_materialized_views_are_filled_with_the_sources_settings_and_other_compu
     with source(server, COMPUTED) as old:
         dump = old.dump("--format=custom")
         expected = old.answers(query)
-    differences = imported(server, dump)["differences"]
+    assert "--accept computed\n" in refusal(server, dump, options=())
+    differences = imported(server, dump, options=COMPUTED_TOO)["differences"]
     assert server.sql(query, "app") == expected == "2020-01-02|t|'katz':1"
     assert "Queries of public.tenant fail until you run REFRESH" in differences
     assert "citext as plain text: public.anns, public.users.is_ann." in differences
@@ -365,19 +365,3 @@ def test_a_function_that_needs_a_search_path_is_named_with_a_remedy_that_works(s
         repaired = old.dump()
     assert "the function public.slug seems to need one" in refusal(server, dump)
     assert imported(server, repaired)["tables"] == 1
-
-
-def test_the_import_says_when_policies_treat_the_application_differently(server):
-    script = """
-    CREATE ROLE tenants ROLE former;
-    CREATE TABLE plain AS SELECT 1; CREATE TABLE forced AS SELECT 1;
-    ALTER TABLE plain ENABLE ROW LEVEL SECURITY; ALTER TABLE forced ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
-    CREATE POLICY everything ON forced TO tenants USING (true);
-    """
-    with source(server, script) as old:
-        dump = old.dump()
-    differences = imported(server, dump)["differences"]
-    assert "because it owns them: public.plain." in differences and "or none: tenants." in differences
-    assert server.sql("TABLE forced", "app") == ""
-    server.sql("GRANT tenants TO app")
-    assert server.sql("TABLE forced", "app") == "1"

@@ -20,8 +20,9 @@ import sys
 from collections.abc import Sequence
 from typing import Final, cast
 
+from loggos.databases.postgres.dump_header import header_line
 from loggos.databases.postgres.dumps import for_owner, rewritten
-from loggos.databases.postgres.importer import load
+from loggos.databases.postgres.importer import Options, load
 from loggos.databases.postgres.programs import DatabaseError, run
 from loggos.fleet.managed.postgres.names import DATABASE, OWNER, SUPERUSER
 
@@ -43,7 +44,7 @@ SELECT json_object_agg(name, setting) FROM pg_settings WHERE context = 'user' AN
 """
 _WELCOME: Final = f"""You are the superuser. Your search_path is empty, so write public.orders for orders.
 What you create belongs to {SUPERUSER}, and the application cannot use it, unless you first run SET ROLE {OWNER}."""
-_WITHOUT: Final = "--without="  # This option of `import` names an extension or a schema to leave out.
+_WITHOUT_RIGHTS: Final = frozenset(("-O", "--no-owner", "-x", "--no-privileges", "--no-acl"))  # options of pg_dump
 # This text is appended to an incomplete dump, so that loading the dump fails. Its first line ends a COPY that may be open.
 _FAILURE: Final = b"\\.\nDO $$BEGIN RAISE 'this dump is incomplete, because pg_dump failed'; END$$;\n"
 
@@ -66,9 +67,14 @@ def dump(command: Sequence[str]) -> int:
     A dump in plain SQL is rewritten for the owner. If pg_dump fails, such a dump ends with an error, so that a psql that reads it
     fails too. Other formats pass unchanged.
     """
+    is_superuser = os.environ["PGUSER"] == SUPERUSER
+    if not is_superuser:  # After an import, the application's sessions may act as a role that does not own the tables.
+        os.environ["PGOPTIONS"] = f"{os.environ.get('PGOPTIONS', '')} {_options({'role': OWNER})}"
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process, open(1, "wb", closefd=False) as output:
         source = cast(io.BufferedReader, process.stdout)
         is_plain = source.peek(1)[:1] in (b"-", b"")  # a script begins with a comment, unlike an archive
+        if source.peek(1).startswith(b"--"):
+            output.write(header_line(os.environ, has_owners=is_superuser and _WITHOUT_RIGHTS.isdisjoint(command)))
         if is_plain:
             output.writelines(rewritten(source, for_owner))
         shutil.copyfileobj(source, output)
@@ -76,10 +82,20 @@ def dump(command: Sequence[str]) -> int:
             if is_plain:
                 output.write(_FAILURE)
             message = "The dump is incomplete."
-            if os.environ["PGUSER"] != SUPERUSER:
+            if not is_superuser:
                 message += " For other owners' objects and row-level security, use `loggos db dump --admin`."
             print(message, file=sys.stderr)
     return process.returncode
+
+
+def _import_options(command: Sequence[str]) -> Options:
+    """Return the options of `import`, of which each has the form --NAME=VALUE, and may be repeated."""
+
+    def values(option: str) -> tuple[str, ...]:
+        return tuple(word.removeprefix(f"{option}=") for word in command if word.startswith(f"{option}="))
+
+    collation = "".join(values("--collation"))
+    return Options(values("--without"), values("--as-role"), values("--accept"), collation, as_json="--json" in command)
 
 
 def main(command: Sequence[str]) -> int:
@@ -94,8 +110,8 @@ def main(command: Sequence[str]) -> int:
     if command[0] == "pg_dump":
         return dump(command)
     if command[0] == "import":
-        without = [word.removeprefix(_WITHOUT) for word in command if word.startswith(_WITHOUT)]
-        print(load(without, as_json="--json" in command))
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit("The import was stopped."))  # so that it can clean up
+        print(load(_import_options(command)))
         return 0
     if os.isatty(0) and len(command) == 1:
         print(_WELCOME, flush=True)

@@ -4,14 +4,16 @@ A dump holds no rows of materialized views, generated columns or indexes. They a
 with an empty search path and without the database's settings. Everything here runs after the application has become the owner.
 
 This is a late step of `loggos db import`, which loads a dump from another server, the *source*. `psql` is the import's open
-transaction. The returned sentences go into the import's report for the user.
+transaction.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from loggos.databases.postgres.dump_text import decoded, encoded, literal
+from loggos.databases.postgres.differences import Difference, Kind, listed
+from loggos.databases.postgres.dump_header import RESULT_SETTINGS
+from loggos.databases.postgres.dump_text import text_literal
 from loggos.fleet.managed.postgres.names import DATABASE
 
 if TYPE_CHECKING:
@@ -19,10 +21,6 @@ if TYPE_CHECKING:
 
     from loggos.databases.postgres.psql_pipe import PsqlPipe
 
-# The settings that change a query's result. Those with a dot belong to extensions or to the application.
-_RESULT_SETTINGS: Final = (
-    r"^(timezone|datestyle|intervalstyle|default_text_search_config|lc_\w+|extra_float_digits|bytea_output|[^=]+\.[^=]+)="
-)
 # For the rest of the transaction, this applies those of the database's settings that match the pattern $1.
 _USE_SETTINGS: Final = f"""
 SELECT set_config(split_part(entry, '=', 1), substr(entry, strpos(entry, '=') + 1), true)
@@ -48,26 +46,29 @@ _COMPUTED_AS_TEXT: Final = """ARRAY(
     AND EXISTS (SELECT FROM pg_type t WHERE typname = 'citext' AND t.oid = ANY(proargtypes)) ORDER BY 1)"""
 
 
-def refresh_views(psql: PsqlPipe, views: Sequence[str], search_path: str) -> list[str]:
-    """Refresh these materialized views in order, with the database's settings. Return a sentence for each that has failed."""
-    psql.run(_USE_SETTINGS, _RESULT_SETTINGS)
-    # Quote the path as an SQL constant.
-    path = decoded(literal(encoded(search_path)))
+def refresh_views(psql: PsqlPipe, views: Sequence[str], search_path: str) -> list[Difference]:
+    """Refresh these materialized views in order, and return a difference for each that has failed.
+
+    The database's settings apply to the views, and to the rest of the transaction.
+    """
+    psql.run(_USE_SETTINGS, f"^({RESULT_SETTINGS})=")
     differences = []
     for view in views:
         if not psql.ask("to_regclass($1) IS NOT NULL", view):  # The import has left this view out.
             continue
-        if error := psql.attempt(_REFRESH.format(path=path, view=view), "OTHERS"):
-            differences.append(f"Queries of {view} fail until you run REFRESH MATERIALIZED VIEW, which has failed here: {error}.")
+        if error := psql.attempt(_REFRESH.format(path=text_literal(search_path), view=view), "OTHERS"):
+            text = f"Queries of {view} fail until you run REFRESH MATERIALIZED VIEW, which has failed here: {error}."
+            differences.append(Difference(Kind.COMPUTED, text))
     return differences
 
 
-def computed_as_text(psql: PsqlPipe) -> list[str]:
-    """Return a sentence on the generated columns and indexes whose functions lacked citext's operators, if there are any."""
+def computed_as_text(psql: PsqlPipe) -> list[Difference]:
+    """Return a difference for the generated columns and indexes whose functions lacked citext's operators, if there are any."""
     names = [name for name in psql.ask(_COMPUTED_AS_TEXT) if name]
     if not names:
         return []
-    return [
-        f"These generated columns and indexes call functions that may have compared citext as plain text: {', '.join(names)}. "
-        "As the application, run REINDEX for such an index. For such a column, run an UPDATE that sets its input to itself."
-    ]
+    text = (
+        f"These generated columns and indexes call functions that may have compared citext as plain text: {listed(names)}. "
+        "In the source, run ALTER FUNCTION with SET search_path FROM CURRENT for those functions, and dump again."
+    )
+    return [Difference(Kind.COMPUTED, text)]

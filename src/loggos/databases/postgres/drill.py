@@ -140,7 +140,7 @@ class _Copy:
 
     def check_query(self, query: str) -> None:
         """Run drill_query read-only as the application. It fails if it returns no row, or the single value false, 0 or NULL."""
-        options = f"-c default_transaction_read_only=on -c statement_timeout={QUERY_S}s"
+        options = f"-c role={OWNER} -c default_transaction_read_only=on -c statement_timeout={QUERY_S}s"
         try:
             # The constant first column distinguishes a row with NULL from no row, both of which psql prints as nothing.
             row = self._sql(f"SELECT 'row', * FROM (\n{query.strip().rstrip(';')}\n) drill_query LIMIT 1", OWNER, options)

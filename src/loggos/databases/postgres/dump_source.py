@@ -3,8 +3,8 @@
 `loggos db import` passes each statement of a pg_dump file to `Source` and to `Completeness`. The *source* is the database that
 was dumped. In the patterns here, `<name>` stands for an SQL identifier, with or without quotes.
 
-Only a dump in an archive format, or a script made with --create, records the database's locale and settings. The statements
-that do so name the source's database and roles, so they are read here, and never run.
+Only a dump in an archive format, or a script made with --create or by `loggos db dump`, records the database's locale and
+settings. The statements that do so name the source's database and roles, so they are read here, and never run.
 
 A file may hold several dumps of one database in a row, such as the roles, the schema and the data from Supabase's CLI.
 """
@@ -12,11 +12,14 @@ A file may hold several dumps of one database in a row, such as the roles, the s
 from __future__ import annotations
 
 import re
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final
 
+from loggos.databases.postgres.dump_header import PREFIX, Header, as_sql, read_header
 from loggos.databases.postgres.dump_text import decoded, name_of, pattern
 from loggos.databases.postgres.programs import DatabaseError
+from loggos.fleet.managed.postgres.names import DATABASE, OWNER, SUPERUSER
 
 PREAMBLE: Final = b"SET client_encoding = "  # Every dump has this among its first statements.
 # A *mark* is the comment that begins a dump or, with "complete", ends it. The marks of pg_dumpall have the word "cluster".
@@ -26,7 +29,12 @@ _CREATE_DATABASE: Final = pattern(r"CREATE DATABASE (<name>)(.*)")
 # pg_dump writes a \connect with a connection string (group 1) for an unusual database name, or else an identifier (group 2).
 _CONNECT: Final = pattern(r"""\\connect (?:-reuse-previous=on "dbname='(.*)'"|(<name>))\s*\Z""")
 _DATABASE_OWNER: Final = pattern(r"ALTER DATABASE (<name>) OWNER TO (<name>);")
-_TABLE_OWNER: Final = pattern(r"ALTER TABLE .* OWNER TO (<name>);\s*\Z")
+# This captures a view, or a function that runs as its owner. The statement that names its owner follows it.
+_DEFINER: Final = pattern(
+    r"CREATE (?:OR REPLACE )?(?:(?:MATERIALIZED )?VIEW |(?:FUNCTION|PROCEDURE) (?=.*? SECURITY DEFINER))(<name>\.<name>)"
+)
+_ANY_OWNER: Final = pattern(r"ALTER [A-Z ]+ (<name>\.<name>).* OWNER TO (<name>);\s*\Z")
+_OPTION: Final = re.compile(r"(\w+) = (?:'((?:[^']|'')*)'|(\w+))")  # of CREATE DATABASE: NAME = 'text' or NAME = word
 _ASSIGNMENT: Final = r" SET (<name>(?:\.<name>)*) (?:TO|=) (.*);\s*\Z"
 _DATABASE_SETTING: Final = pattern(r"ALTER DATABASE (<name>)" + _ASSIGNMENT)
 _ROLE_SETTING: Final = pattern(r"ALTER ROLE (<name>)(?: IN DATABASE (<name>))?" + _ASSIGNMENT)
@@ -117,7 +125,11 @@ class Source:
         self.version = 0
         self.schemas: set[str] = set()
         self.has_roles = False
-        self._table_owners: set[str] = set()
+        self.header: Header | None = None  # of a dump that Loggos has made
+        self.owners: dict[str, str] = {}  # of each table, by its qualified name
+        self.table_owners: Counter[str] = Counter()  # how many tables each role has owned
+        self.superuser_definers: list[str] = []  # These views and functions ran with the rights of the superuser.
+        self._definer = b""  # the last view or function that runs as its owner
         self._databases: dict[str, SourceDatabase] = {}
         self._role_settings: dict[str, Settings] = {}  # These settings of each role apply in all databases.
         self._is_cluster = False  # This becomes true for the output of pg_dumpall.
@@ -129,13 +141,6 @@ class Source:
         """The database whose objects the dump has."""
         name = self._loaded or self._connected or next(iter(self._databases), "")
         return self._database(name)
-
-    @property
-    def owner(self) -> str:
-        """The role that the application replaces: the database's owner, or else the only owner of tables, or else nothing."""
-        if self.database.owner or len(self._table_owners) != 1:
-            return self.database.owner
-        return next(iter(self._table_owners))
 
     def role_settings(self) -> dict[str, Settings]:
         """Return the settings that each role has in the database."""
@@ -160,13 +165,30 @@ class Source:
             self._loaded = self._connected
         if schema := _SCHEMA.match(statement):
             self.schemas.add(name_of(schema[1]))
-        elif owner := _TABLE_OWNER.match(statement):
-            self._table_owners.add(name_of(owner[1]))
+        elif definer := _DEFINER.match(statement):
+            self._definer = definer[1]
+        elif owner := _ANY_OWNER.match(statement):
+            self._read_owner(owner[1], name_of(owner[2]), is_table=statement.startswith(b"ALTER TABLE "))
+        elif statement.startswith(PREFIX):
+            self._read_header(read_header(statement))
         elif version := _VERSION.match(statement):
             self.version = int(version[1])
         elif statement.startswith(b"-- PostgreSQL database cluster dump"):
             self._is_cluster = True
         return False
+
+    def _read_owner(self, name: bytes, owner: str, *, is_table: bool) -> None:
+        if name == self._definer:  # Up to version 15, pg_dump writes ALTER TABLE for a view too.
+            if owner == SUPERUSER:
+                self.superuser_definers.append(decoded(name))
+        elif is_table:
+            self.owners[decoded(name)] = owner
+            self.table_owners[owner] += 1
+
+    def _read_header(self, header: Header) -> None:
+        self.header = header
+        settings = {name: as_sql(name, value) for name, value in header.settings.items()}
+        self._databases[DATABASE] = SourceDatabase(header.options, OWNER, settings)
 
     def _database(self, name: str) -> SourceDatabase:
         return self._databases.setdefault(name, SourceDatabase())
@@ -188,8 +210,8 @@ class Source:
         """Record what a statement about a database or a role says."""
         if match := _CREATE_DATABASE.match(statement):
             database, options = match.groups()
-            # Each option is NAME = 'text' or NAME = word.
-            self._database(name_of(database)).options = dict(re.findall(r"(\w+) = '?((?<=')[^']*|\w+)", decoded(options)))
+            found = _OPTION.findall(decoded(options))
+            self._database(name_of(database)).options = {name: word or text.replace("''", "'") for name, text, word in found}
         elif match := _DATABASE_OWNER.match(statement):
             database, owner = match.groups()
             self._database(name_of(database)).owner = name_of(owner)

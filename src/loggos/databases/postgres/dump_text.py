@@ -105,6 +105,21 @@ def literal(text: bytes) -> bytes:
     return b"E'%s'" % text.replace(b"\\", b"\\\\").replace(b"'", b"''")
 
 
+def text_literal(text: str) -> str:
+    """Like `literal`, but for a text."""
+    return decoded(literal(encoded(text)))
+
+
+def identifier(name: str) -> bytes:
+    """Return a name as a quoted identifier."""
+    return b'"%s"' % encoded(name).replace(b'"', b'""')
+
+
+def run_if(condition: bytes, statement: bytes) -> bytes:
+    """Return input for psql that runs a statement only if a condition in SQL holds."""
+    return b"SELECT %s WHERE %s \\gexec\n" % (literal(statement), condition)
+
+
 def unquoted(name: bytes) -> bytes:
     """Return the name for which an identifier stands."""
     return name[1:-1].replace(b'""', b'"') if name.startswith(b'"') else name

@@ -1,8 +1,8 @@
 """Rewrites the SQL that pg_dump writes, so that it loads into a database of Loggos. Data passes unchanged.
 
 `for_owner` adapts the output of `loggos db dump`, so that the application's role can load it. `Import` adapts a dump from any
-server for `loggos db import`: it drops owners and grants, creates what the dump takes for granted, and loads everything as a
-temporary superuser, whose objects then pass to the application.
+server for `loggos db import`: it creates what the dump takes for granted, and loads everything as a temporary superuser, whose
+objects then pass to the application. source_roles.py decides about the owners and grants.
 
 The patterns match only at the start of a statement, in pg_dump's own spelling, and never within a string or a function's body.
 
@@ -13,26 +13,30 @@ a query as a statement.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import IO, Final
 
+from loggos.databases.postgres.differences import Difference, Kind, listed
 from loggos.databases.postgres.dump_source import Completeness, Source
 from loggos.databases.postgres.dump_text import (
     COPY,
-    NAME,
     CutShortError,
     decoded,
     literal,
     name_of,
     pattern,
     rows,
+    run_if,
     statements,
     unquoted,
 )
 from loggos.databases.postgres.modules import GRANT_CONFIGURATION
 from loggos.databases.postgres.omissions import MISSING, TABLE, Omissions
 from loggos.databases.postgres.providers import Providers
+from loggos.databases.postgres.source_roles import SourceRoles
+from loggos.databases.postgres.time_zone import TimeSamples
 from loggos.fleet.managed.postgres.names import OWNER
+from loggos.fleet.managed.postgres.role_rules import READS, WRITES
 
 # This superuser exists only within the import's transaction. It creates the objects, so REASSIGN OWNED finds exactly those.
 IMPORTER: Final = "loggos_import"
@@ -43,10 +47,10 @@ _EXTENSION: Final = pattern(r"CREATE EXTENSION IF NOT EXISTS (<name>) WITH SCHEM
 _PUBLICATION: Final = pattern(r"ALTER PUBLICATION (<name>) ADD ")
 _SUBSCRIPTION: Final = pattern(r"CREATE SUBSCRIPTION (<name>) .*\bconnect = false")
 _REFRESH: Final = pattern(r"REFRESH MATERIALIZED VIEW (<name>\.<name>);")
-# This captures the roles that a policy or a user mapping names, which must exist before it can be created.
-_ROLES: Final = pattern(
-    r"CREATE (?:POLICY <name> ON <name>\.<name>(?: AS \w+)?(?: FOR \w+)? TO|USER MAPPING FOR) (<name>(?:, <name>)*)"
-)
+# These lines open a dump, before its first object.
+_OPENING: Final = pattern(r"\s*\Z|--|SET |SELECT pg_catalog\.set_config\(")
+# Other servers lack the groups of the declared roles, and Loggos repeats these grants by itself.
+_OF_DECLARED_ROLES: Final = pattern(rf'(?:GRANT|ALTER DEFAULT PRIVILEGES) .* TO "(?:{READS}|{WRITES})";\s*\Z')
 # These objects are created by the permanent superuser, and do not pass to the application.
 _SUPERUSER_OWNS: Final = pattern(r"CREATE (EXTENSION|EVENT TRIGGER|FOREIGN DATA WRAPPER|SUBSCRIPTION) ")
 # This is the only kind of REVOKE that is kept, since every role could otherwise run a function that the source had restricted.
@@ -83,7 +87,7 @@ _BEGIN: Final = f"SET search_path = ''; BEGIN; CREATE ROLE {IMPORTER} SUPERUSER;
 FINISH: Final = f"""
 SET ROLE NONE; SET search_path = '';
 SELECT format('ALTER FUNCTION %s OWNER TO SESSION_USER', oid::regprocedure) FROM pg_proc
-WHERE proowner = '{IMPORTER}'::regrole AND prorettype = 'event_trigger'::regtype \\gexec
+WHERE age(xmin) <= 0 AND prorettype = 'event_trigger'::regtype \\gexec
 REASSIGN OWNED BY {IMPORTER} TO {OWNER}; DROP ROLE {IMPORTER};
 {GRANT_CONFIGURATION}
 """
@@ -107,6 +111,8 @@ def _unless(conditions: str, statement: bytes) -> bytes:
 
 def for_owner(statement: bytes) -> bytes:
     """Adapt a statement so that the application's role can run it where the superuser already owns extensions and schemas."""
+    if _OF_DECLARED_ROLES.match(statement):
+        return b""
     if statement.startswith((b"COMMENT ON EXTENSION ", b"COMMENT ON SCHEMA ")):
         return _unless("insufficient_privilege", statement)
     return _SCHEMA.sub(b"CREATE SCHEMA IF NOT EXISTS ", statement)
@@ -115,81 +121,107 @@ def for_owner(statement: bytes) -> bytes:
 class Import:
     """Turns any database's dump into a transaction of the superuser. After FINISH, the application owns its objects.
 
-    `omissions` takes over the statements that depend on extensions which the user has asked to leave out. The public attributes
-    describe what `script` has seen, for the import's report.
+    `omissions` takes over the statements that depend on extensions which the user has asked to leave out. `as_role` has the
+    application's role in the source, and its groups. The public attributes describe what `script` has seen.
     """
 
-    def __init__(self, omissions: Omissions | None = None) -> None:
+    def __init__(self, omissions: Omissions | None = None, as_role: Sequence[str] = ()) -> None:
         self.tables = 0
-        # The roles that policies and user mappings name, each with whether it owned an object in the source.
-        self.roles: dict[str, bool] = {}
         self.extensions: list[str] = []
         self.unfilled_views: list[str] = []  # The caller must refresh these materialized views, in this order.
         self.source = Source()
+        self.roles = SourceRoles(self.source, as_role)
+        self.times = TimeSamples()
         self._omissions = omissions
         self._completeness = Completeness()
         self._providers = Providers()
-        self._owners: set[bytes] = set()
         self._subscriptions: list[str] = []
         self._has_empty_path = False
 
-    def script(self, source: IO[bytes]) -> Iterator[bytes]:
-        """Yield the input for psql, which begins the transaction. Raises DatabaseError unless all of the dump can be loaded."""
+    def script(self, source: IO[bytes], prepare: Callable[[Source], None] | None = None) -> Iterator[bytes]:
+        """Yield the input for psql, which begins the transaction. Raises DatabaseError unless all of the dump can be loaded.
+
+        `prepare` is called before the transaction, once the dump has described its database. It may reconnect psql.
+        """
+        remaining = statements(source)
+        opening = []
+        for statement in remaining:
+            if self._is_left_out(statement) or statement.isspace() or statement.startswith(b"--"):
+                continue
+            opening.append(statement)
+            if not _OPENING.match(statement):
+                if prepare:
+                    prepare(self.source)
+                break
         yield _BEGIN.encode()
-        for statement in statements(source):
+        for statement in opening:
+            yield from self._load(statement, source)
+        for statement in remaining:
             is_omitting = self._omissions is not None and self._omissions.is_active
             # This is a fast path, since a dump may have an INSERT for each row.
             if statement.startswith(b"INSERT INTO ") and not is_omitting:
                 yield statement
-                continue
-            if self._is_left_out(statement):
-                continue
-            if view := _REFRESH.match(statement):
-                self.unfilled_views.append(decoded(view[1]))
-                continue
-            yield from self._prerequisites(statement)
-            before, after = self._context(statement)
-            yield before
-            if self._omissions and self._omissions.handles(statement):
-                if _has_rows_to_skip(statement, source):
-                    self._omissions.note_rows(statement)
-            else:
-                yield self._rewrite(statement)
-                if COPY.match(statement):
-                    yield from rows(source)
-            yield after
+            elif not self._is_left_out(statement):
+                yield from self._load(statement, source)
         self._completeness.finish()
+        yield from self._rights(source)
         if self._omissions:
             self._omissions.finish()
 
-    def differences(self) -> list[str]:
-        """Return a sentence for each way in which the loaded objects differ from the source's."""
-        sentences = self._providers.differences()
+    def differences(self) -> list[Difference]:
+        """Return each way in which the loaded objects differ from the source's."""
+        found = [Difference(Kind.NOTE, sentence) for sentence in self._providers.differences()]
         if self._subscriptions:
-            names = ", ".join(self._subscriptions)
-            sentences.append(f"These subscriptions are disabled, so that they take no changes away from the source: {names}.")
+            text = "These subscriptions are disabled here, so that they take no changes away from the source"
+            found.append(Difference(Kind.JOBS, f"{text}: {listed(self._subscriptions)}."))
         if self.source.has_roles:
-            sentences.append("The dump's roles were left out. Declare those that you need in the fleet file.")
+            found.append(Difference(Kind.NOTE, "The dump's logins were left out. Declare those that you need in the fleet file."))
         if not self._completeness.is_proven:
-            sentences.append("The dump has no line that marks its end, so check that the command which wrote it has succeeded.")
-        return sentences
+            text = "The dump has no line that marks its end, so rows may be missing. Check that the command which wrote it ended."
+            found.append(Difference(Kind.END, text))
+        return found
 
     def _is_left_out(self, statement: bytes) -> bool:
-        """Learn from a statement about the source, and return whether the statement must not be run."""
+        """Learn from a statement about the source, and return whether the statement must not be run, or not yet."""
         self._completeness.read(statement)
-        is_of_server = self.source.read(statement)
-        if owner := _OWNER.match(statement):
-            self._owners.add(unquoted(owner[1]))
+        if self.source.read(statement) or self.roles.postpones(statement):
+            return True
         is_replaced = _LEFT_OUT.match(statement) and not _RESTRICTION.match(statement)
-        return bool(is_of_server or owner or is_replaced) or self._providers.is_left_out(statement)
+        return bool(_OWNER.match(statement) or is_replaced) or self._providers.is_left_out(statement)
+
+    def _load(self, statement: bytes, source: IO[bytes]) -> Iterator[bytes]:
+        """Yield the input for one statement, with the rows that follow it in `source`."""
+        if view := _REFRESH.match(statement):
+            self.unfilled_views.append(decoded(view[1]))
+            return
+        creation, statement = self.roles.translated(statement)
+        yield creation
+        yield from self._prerequisites(statement)
+        before, after = self._context(statement)
+        yield before
+        if self._omissions and self._omissions.handles(statement):
+            if _has_rows_to_skip(statement, source):
+                self._omissions.note_rows(statement)
+        else:
+            yield self._rewrite(statement)
+            if COPY.match(statement):
+                yield from self.times.watch(statement, rows(source))
+        yield after
+
+    def _rights(self, source: IO[bytes]) -> Iterator[bytes]:
+        """Yield the input that had to wait for the end of the dump: user mappings, owners, grants and the application's role."""
+        yield _EMPTY_PATH + b"\n"
+        for statement in self.roles.user_mappings():
+            yield from self._load(statement, source)
+        for creation, statement in self.roles.rights():
+            yield creation + _unless(MISSING, statement)
+        yield from self.roles.finish()
 
     def _prerequisites(self, statement: bytes) -> Iterator[bytes]:
-        """Yield SQL that creates the roles, publications and functions which a statement needs, and which the dump may lack."""
-        if roles := _ROLES.match(statement):
-            yield from map(self._provide_role, NAME.findall(roles[1]))
+        """Yield SQL that creates the publications and functions which a statement needs, and which the dump may lack."""
         if publication := _PUBLICATION.match(statement):
             absent = b"NOT EXISTS (SELECT FROM pg_catalog.pg_publication WHERE pubname = %s)" % literal(unquoted(publication[1]))
-            yield _run_if(absent, b"CREATE PUBLICATION " + publication[1])
+            yield run_if(absent, b"CREATE PUBLICATION " + publication[1])
         yield from self._providers.functions(statement, self.source.schemas)
 
     def _context(self, statement: bytes) -> tuple[bytes, bytes]:
@@ -219,22 +251,6 @@ class Import:
             return _provide_schema(extension[2]) + _drop_misplaced(*extension.groups()) + statement
         return _SCHEMA.sub(b"CREATE SCHEMA IF NOT EXISTS ", statement)
 
-    def _provide_role(self, quoted: bytes) -> bytes:
-        """Return SQL that creates a role without a login, if it is missing.
-
-        If the role owned objects in the source, the application becomes its member, so that its policies apply to the
-        application.
-        """
-        name = unquoted(quoted)
-        if name.lower() == b"public" or name == OWNER.encode():
-            return b""
-        was_owner = name in self._owners
-        self.roles[name.decode(errors="replace")] = was_owner
-        create = b"CREATE ROLE " + quoted
-        if was_owner:
-            create += b" ROLE " + OWNER.encode()
-        return _run_if(b"pg_catalog.to_regrole(%s) IS NULL" % literal(quoted), create)
-
 
 def _has_rows_to_skip(statement: bytes, source: IO[bytes]) -> bool:
     """Consume the data of a COPY that is left out, and return whether it had a row. For any other statement, return True."""
@@ -249,15 +265,10 @@ def _as_role(role: str) -> tuple[bytes, bytes]:
     return f"SET ROLE {role};\n".encode(), f"SET ROLE {IMPORTER};\n".encode()
 
 
-def _run_if(condition: bytes, statement: bytes) -> bytes:
-    """Return input for psql that runs a statement only if a condition in SQL holds."""
-    return b"SELECT %s WHERE %s \\gexec\n" % (literal(statement), condition)
-
-
 def _provide_schema(schema: bytes) -> bytes:
     """Return SQL that creates an extension's schema if it is missing. A dump lacks the schemas that a provider has created."""
     create = b"CREATE SCHEMA %s; GRANT USAGE ON SCHEMA %s TO PUBLIC" % (schema, schema)
-    return _run_if(b"pg_catalog.to_regnamespace(%s) IS NULL" % literal(schema), create)
+    return run_if(b"pg_catalog.to_regnamespace(%s) IS NULL" % literal(schema), create)
 
 
 def _drop_misplaced(extension: bytes, schema: bytes) -> bytes:

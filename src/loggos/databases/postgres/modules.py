@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from loggos.databases.postgres.collations import REINDEX
 from loggos.databases.postgres.programs import DatabaseError, UnavailableError, run
 from loggos.fleet.managed.postgres.names import DATABASE, OWNER
 
@@ -58,6 +59,19 @@ FROM pg_db_role_setting JOIN pg_database ON oid = setdatabase, unnest(setconfig)
 WHERE datname = '{DATABASE}' AND setrole = 0 AND entry ~ '^search_path=pg_catalog(, (topology|tiger))+$' \\gexec
 SET search_path = public;
 """
+# Another version of ICU, as after a restore onto a later operating system, may sort differently. Indexes in the former order then
+# miss rows, so they are rebuilt. Queries wait for that, which is better than a wrong answer. Version 14 has no such databases.
+_FOLLOW_ICU: Final = f"""
+SELECT coalesce(to_jsonb(d) ->> 'datlocprovider' = 'i', false) AS has_icu FROM pg_database d WHERE datname = '{DATABASE}' \\gset
+\\if :has_icu
+SELECT datcollversion IS DISTINCT FROM pg_database_collation_actual_version(oid) AS is_stale FROM pg_database
+WHERE datname = '{DATABASE}' \\gset
+\\if :is_stale
+{REINDEX}ALTER DATABASE {DATABASE} REFRESH COLLATION VERSION;
+\\endif
+\\endif
+"""
+REINDEX_S: Final = 12 * 3_600  # as long as a restore may take
 
 logger = logging.getLogger("loggos.fleet.postgres")
 
@@ -133,6 +147,16 @@ def create_extensions(server: Server, names: Sequence[str]) -> dict[str, str]:
     return failures
 
 
+def follow_icu(server: Server) -> list[str]:
+    """Rebuild the indexes on text if this machine's ICU is not the one that built them. Return a warning if that fails."""
+    try:
+        server.sql(_FOLLOW_ICU, REINDEX_S)
+    except DatabaseError as error:
+        reason = str(error).rpartition("ERROR: ")[2].removesuffix(".")
+        return [f"The indexes on text cannot be checked or rebuilt for this machine's ICU, so queries may miss rows: {reason}."]
+    return []
+
+
 def module_warnings(instance: Instance, failures: dict[str, str]) -> list[str]:
     """Return a sentence for each module that the instance runs without. `failures` are those of `create_extensions`."""
     restart = f"Install its package on every node, and run `loggos fleet restart {instance.name}`."
@@ -143,13 +167,14 @@ def module_warnings(instance: Instance, failures: dict[str, str]) -> list[str]:
 
 
 class Extensions:
-    """Creates a primary's extensions until all exist, and publishes its warnings whenever they change."""
+    """Creates a primary's extensions until all exist, adapts its indexes to ICU, and publishes its warnings when they change."""
 
     def __init__(self, instance: Instance, publish: Callable[[list[str]], None]) -> None:
         self._instance = instance
         self._publish = publish
         self._pending = instance.postgres.extensions
         self._published: list[str] | None = None
+        self._index_warnings: list[str] = []
         self._due_s = 0.0
         self._worker = threading.Thread()
 
@@ -158,7 +183,7 @@ class Extensions:
         if not is_primary:
             self._published = None
             return
-        has_work = bool(self._pending) or self._published is None
+        has_work = bool(self._pending or self._index_warnings) or self._published is None
         if has_work and time.monotonic() >= self._due_s and not self._worker.is_alive():
             self._due_s = time.monotonic() + RETRY_S
             self._worker = threading.Thread(target=self._create, daemon=True)
@@ -169,7 +194,8 @@ class Extensions:
         from kazoo.exceptions import KazooException
 
         failures = create_extensions(self._instance.server, self._pending)
-        warnings = module_warnings(self._instance, failures)
+        self._index_warnings = follow_icu(self._instance.server)
+        warnings = module_warnings(self._instance, failures) + self._index_warnings
         with suppress(KazooException):  # If publishing fails, the next attempt repeats it.
             if warnings != self._published:
                 for warning in warnings:
