@@ -10,6 +10,7 @@ from typing import Annotated, Final
 import msgspec
 
 from loggos.base.errors import LoggosError
+from loggos.protocols.succession import Origin
 
 PIECE_BYTES: Final = 4 << 20  # the unit of reading and storing; one piece delays a control process by a few milliseconds
 SOCKET: Final = "bak.sock"  # in the data directory; the data process listens there while a backup runs
@@ -84,6 +85,9 @@ class Begun(msgspec.Struct, frozen=True):
     offline: list[str]
     offers_keys: bool = False  # whether this client may call backup/keys
     omits_logs: bool = False  # whether the cluster has topics with applications' logs
+    cluster_id: int = 0
+    nodes: tuple[str, ...] = ()  # their addresses for ZooKeeper clients
+    origin: Origin = Origin()
 
 
 class DataRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="read"):

@@ -27,6 +27,7 @@ from loggos.base.sizes import format_size
 from loggos.cli.backup_drill import drill, print_protections, protection_keys, read_protections, status
 from loggos.cli.backup_output import Url, conclude, format_time, unwind_on_stop_signals, working
 from loggos.cli.backup_schedule import dismiss, schedule_app
+from loggos.cli.backup_take_over import take_over
 from loggos.cli.connection import AdminOptions
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
 from loggos.cli.framework import (
@@ -39,7 +40,14 @@ from loggos.cli.framework import (
 )
 from loggos.cli.partial_restore import AsOption, PathOption, RepublishOption, TableOption, TopicOption, restore_selection, select
 from loggos.cli.passphrase import PassphraseFileOption, UnencryptedOption, backup_passphrase, open_repository
-from loggos.cli.restore_source import LatestOption, RehearsalOption, RestoreSource, SavedSecretsOption, WithoutSecretsOption
+from loggos.cli.restore_source import (
+    LatestOption,
+    RehearsalOption,
+    RestoreSource,
+    SavedSecretsOption,
+    TakeOverOption,
+    WithoutSecretsOption,
+)
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.protocols.api.security import SECURITY_CALLER
@@ -79,6 +87,7 @@ backup_app.add_typer(schedule_app, name="schedule")
 backup_app.command()(dismiss)
 backup_app.command()(drill)
 backup_app.command()(status)
+backup_app.command("take-over")(take_over)
 
 
 def _summary(manifest: Manifest) -> dict[str, Any]:
@@ -260,6 +269,7 @@ def restore(
     saved_secrets: SavedSecretsOption = None,
     without_secrets: WithoutSecretsOption = False,
     rehearsal: RehearsalOption = False,
+    takes_over: TakeOverOption = False,
     latest: LatestOption = False,
     topic: TopicOption = None,
     path: PathOption = None,
@@ -281,7 +291,7 @@ def restore(
     """
     from loggos.backups.partial_restore.source import BackupReader
 
-    is_whole = any((config, data, nodes, consensus, saved_secrets, without_secrets, rehearsal, latest))
+    is_whole = any((config, data, nodes, consensus, saved_secrets, without_secrets, rehearsal, takes_over, latest))
     if selection := select(target, is_whole=is_whole, topic=topic, path=path, table=table):
         unwind_on_stop_signals()
         with working() as progress:
@@ -297,7 +307,7 @@ def restore(
             "name either a node's configuration with --config, or a directory for `loggos up` with --data. "
             "On a fresh machine, run `loggos init --restore URL`"
         )
-    source = RestoreSource(url, name, passphrase_file, saved_secrets, rehearsal, latest, omits_secrets=without_secrets)
+    source = RestoreSource(url, name, passphrase_file, saved_secrets, rehearsal, latest, without_secrets, takes_over)
     _restore_whole(source, config, data, nodes or 3, consensus)
 
 

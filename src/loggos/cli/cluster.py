@@ -160,6 +160,7 @@ def node(
     Example: loggos node --config /etc/loggos.toml
     """
     from loggos.app.services.registry import sections
+    from loggos.backups.restore.first_start import check_first_start
     from loggos.cli.node_flags import config_overrides
     from loggos.local.node_process import run_node
     from loggos.local.ports import picked_ports
@@ -183,6 +184,7 @@ def node(
     if config is None and missing:
         raise ConfigError(f"a node needs --config, or --id, --data and every --voter: {missing[0]} is missing")
     with picked_ports(load(config, changes, insecure=insecure, sections=sections())) as settings:
+        check_first_start(Path(settings.data))
         raise typer.Exit(run_node(settings))
 
 

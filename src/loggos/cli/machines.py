@@ -30,7 +30,7 @@ from loggos.cli.framework import PROFILE_VARIABLE, JsonOption, OptionGroup, YesO
 from loggos.cli.members_client import find_member
 from loggos.cli.options import confirm
 from loggos.cli.passphrase import PASSPHRASE_VARIABLE, PassphraseFileOption, read_passphrase
-from loggos.cli.restore_source import WithoutSecretsOption
+from loggos.cli.restore_source import TakeOverOption, WithoutSecretsOption
 from loggos.client.membership import describe_loss, voter_warnings
 from loggos.client.resolver.target import CLUSTER_VARIABLE, resolve
 from loggos.local.remote import laptop, setup_plan
@@ -72,6 +72,7 @@ class ClusterOptions(OptionGroup):
     )
     passphrase_file: PassphraseFileOption = None
     without_secrets: WithoutSecretsOption = False
+    take_over: TakeOverOption = False
     replace: Annotated[int | None, Option(metavar="NODE", min=1, help="The fresh machine takes this lost node's place")] = None
     accept_loss: Annotated[bool, Option("--accept-loss", help="Give up the data of which that node has the last copy")] = False
 
@@ -84,6 +85,8 @@ class ClusterOptions(OptionGroup):
             extras = set(EXTRAS)
         if self.passphrase_file and not self.restore:
             raise ConfigError("--passphrase-file needs the place of the backups: add --restore URL")
+        if self.take_over and not self.restore:
+            raise ConfigError("--take-over needs the place of the backups: add --restore URL")
         if self.without_secrets and not self.restore:
             raise ConfigError("--without-secrets needs the place of the backups: add --restore URL")
         if self.restore and "://" not in self.restore and not self.restore.startswith("/"):
@@ -104,6 +107,7 @@ class ClusterOptions(OptionGroup):
             self.accept_loss,
             secrets,
             omits_secrets=self.without_secrets,
+            takes_over=self.take_over,
         )
 
 

@@ -11,12 +11,16 @@ from typer import Option
 from loggos.cli.backup_output import format_time
 from loggos.cli.exit_codes import warn
 from loggos.cli.passphrase import open_repository
+from loggos.protocols.succession import TAKE_OVER_COMMAND
 
 if TYPE_CHECKING:
     from loggos.backups.repository.verify_and_prune import Progress
     from loggos.backups.restore.from_backup import Restore
 
 RehearsalOption = Annotated[bool, Option("--rehearsal", help="Restore a cluster that runs no workloads, alerts or schedules")]
+TakeOverOption = Annotated[
+    bool, Option("--take-over", help="Take over the backups and DNS records, even if the backup's cluster runs or returns")
+]
 LatestOption = Annotated[bool, Option("--latest", help="With --backup, also restore the commits that have followed that backup")]
 SavedSecretsOption = Annotated[
     Path | None,
@@ -38,6 +42,7 @@ class RestoreSource:
     is_rehearsal: bool = False
     is_latest: bool = False
     omits_secrets: bool = False
+    takes_over: bool = False
 
     def open(self, progress: Progress) -> Restore:
         """Read the backup's manifest, and return its restore. Raises BackupError and ConfigError."""
@@ -55,6 +60,7 @@ class RestoreSource:
             is_rehearsal=self.is_rehearsal,
             is_latest=self.is_latest,
             omits_secrets=self.omits_secrets,
+            takes_over=self.takes_over,
         )
 
     def report(self, restore: Restore) -> None:
@@ -72,5 +78,10 @@ class RestoreSource:
             warn(warning)
         if self.is_rehearsal:
             warn("the cluster is a rehearsal: it runs no workloads, alerts or schedules, and no database's subscriptions or jobs")
+        if restore.succession.is_watchful:
+            warn(
+                "the original cluster does not respond, so this one continues its backups and DNS records, and returns them if "
+                f"it reappears. Once it is gone for good, run `{TAKE_OVER_COMMAND}`, which also lets its backups expire"
+            )
         if names := restore.unreadable:
             warn(f"the backup has no key for the {listed(names)}: set each again, or repeat the restore with --saved-secrets DIR")

@@ -16,7 +16,14 @@ from loggos.cli.framework import JsonOption, OptionGroup, consensus_option
 from loggos.cli.init_cluster import StartOptions
 from loggos.cli.options import ConfigDirOption, listen_option
 from loggos.cli.passphrase import PassphraseFileOption
-from loggos.cli.restore_source import LatestOption, RehearsalOption, RestoreSource, SavedSecretsOption, WithoutSecretsOption
+from loggos.cli.restore_source import (
+    LatestOption,
+    RehearsalOption,
+    RestoreSource,
+    SavedSecretsOption,
+    TakeOverOption,
+    WithoutSecretsOption,
+)
 from loggos.local.node_files import NodeFiles
 from loggos.local.node_settings import MachineOptions
 
@@ -59,6 +66,7 @@ def init(
     saved_secrets: SavedSecretsOption = None,
     without_secrets: WithoutSecretsOption = False,
     rehearsal: RehearsalOption = False,
+    takes_over: TakeOverOption = False,
     consensus: Annotated[str | None, consensus_option("paxos, or the backup's with --restore")] = None,
 ) -> None:
     """Start a secured cluster with this machine as its first node.
@@ -70,10 +78,11 @@ def init(
     """
     files, machine, start = setup.split()
     if restore is not None:
-        source = RestoreSource(restore, backup, passphrase_file, saved_secrets, rehearsal, latest, omits_secrets=without_secrets)
+        source = RestoreSource(restore, backup, passphrase_file, saved_secrets, rehearsal, latest, without_secrets, takes_over)
         init_cluster.init_from_backup(files, name, machine, start, source, consensus)
     flags = {"--backup": backup, "--passphrase-file": passphrase_file, "--saved-secrets": saved_secrets, "--rehearsal": rehearsal}
     flags["--latest"] = latest
+    flags["--take-over"] = takes_over
     flags["--without-secrets"] = without_secrets
     if given := [flag for flag, value in flags.items() if value]:
         raise ConfigError(f"{given[0]} needs the place of the backups: add --restore URL")

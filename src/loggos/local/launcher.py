@@ -34,6 +34,7 @@ from msgspec.structs import replace
 
 from loggos.app.services.files import FilesNodeService
 from loggos.app.services.registry import client_ports
+from loggos.backups.restore.first_start import check_first_start
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.stopping import NODE_STOP_S
 from loggos.fleet.runner.priorities import take_precedence
@@ -152,6 +153,7 @@ class ClusterSupervisor:
             from loggos.backups.restore.local_rehearsal import ensure_rehearsal
 
             ensure_rehearsal(Path(self.children[0].config.data))
+        check_first_start(Path(self.children[0].config.data))
         make_data_directory(self.data)
         self.lock_directory()
         if self.options.secure:

@@ -20,9 +20,10 @@ import msgspec
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.proxy.origins import visitor_addresses
 from loggos.fleet.rules.serving_nodes import leaving_nodes, serving_nodes
-from loggos.fleet.specs.workloads import RFC_2136, ProxyDns
+from loggos.fleet.specs.workloads import RFC_2136, ProxyDns, WorkloadSpec
 from loggos.operations.certificates.hosts import proxy_spec, secret_value
 from loggos.operations.settings import SettingRow
+from loggos.protocols.succession import Origin
 
 if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
@@ -32,6 +33,7 @@ RECORDS: Final = "records"  # The name of that setting.
 # A change is given this long to reach all sites of a DNS provider. A query cannot check that, since anycast leads to the nearest
 # site only.
 SETTLE_S: Final = 10
+_ORIGINAL: Final = Origin()
 
 
 class Machine(msgspec.Struct, frozen=True):
@@ -49,13 +51,16 @@ class DnsPlan(msgspec.Struct, frozen=True):
     settings: ProxyDns
     credentials: str
     machines: tuple[Machine, ...] = ()
+    origin: Origin = _ORIGINAL  # whether the cluster is a restored copy, or has taken over
 
     def __repr__(self) -> str:
         return f"DnsPlan({self.settings}, {self.machines})"  # without the credentials
 
     def digest(self, addresses: Iterable[str]) -> str:
         """Return a hash that identifies the records which result from these settings and addresses."""
-        return hashlib.sha256(msgspec.json.encode((self.settings, sorted(addresses)))).hexdigest()[:16]
+        taken_over_ms = self.origin.line.taken_over_ms
+        records = (self.settings, sorted(addresses), taken_over_ms) if taken_over_ms else (self.settings, sorted(addresses))
+        return hashlib.sha256(msgspec.json.encode(records)).hexdigest()[:16]
 
 
 class Outages(msgspec.Struct, frozen=True):
@@ -74,6 +79,7 @@ class DnsState(msgspec.Struct, frozen=True, omit_defaults=True):
     - `verified`: the digest of the records that were read back as correct at `checked_ms`, or "" while they are being changed.
     - `failure`: why the last attempt failed, or "".
     - `spent_until_ms`: when the token bucket that limits the rate of calls to the provider will be full again.
+    - `claimed`: identifies the take-over and the names for which the owner's TXT records were written (dns/ownership.py).
     """
 
     nodes: tuple[int, ...] = ()
@@ -84,16 +90,22 @@ class DnsState(msgspec.Struct, frozen=True, omit_defaults=True):
     checked_ms: int = 0
     failure: str = ""
     spent_until_ms: int = 0
+    claimed: str = ""
 
 
-def dns_plan(fleet: FleetTables, keys: Sequence[bytes]) -> DnsPlan | None:
+def plain_port(proxy: WorkloadSpec) -> int:
+    """Return the port at which the proxy speaks plain HTTP, or 0 if it has no fixed one."""
+    return proxy.tls.http_port if proxy.tls is not None else proxy.port
+
+
+def dns_plan(fleet: FleetTables, keys: Sequence[bytes], origin: Origin = _ORIGINAL) -> DnsPlan | None:
     """Return the current plan. `keys` decrypt the secret that holds the credentials.
 
     Return None if [proxy.dns] is not set, or if the cluster is a *rehearsal*: a copy restored to test a backup, which must not
-    take over the records of production.
+    take over the records of production. Also return None if the cluster has yielded the records to another one.
     """
     proxy = proxy_spec(fleet)
-    if proxy is None or proxy.dns is None or fleet.is_rehearsal:
+    if proxy is None or proxy.dns is None or fleet.is_rehearsal or origin.yielded:
         return None
     serving = serving_nodes(fleet)
     leaving = leaving_nodes(fleet)
@@ -104,7 +116,7 @@ def dns_plan(fleet: FleetTables, keys: Sequence[bytes]) -> DnsPlan | None:
         addresses = visitor_addresses(running.get(row.node, proxy), row.offer)
         machines.append(Machine(row.node, addresses, row.node in serving, row.node in leaving))
     credentials = secret_value(fleet, proxy, proxy.dns.credentials, keys).decode(errors="replace")
-    return DnsPlan(proxy.dns, credentials, tuple(sorted(machines, key=lambda each: each.node)))
+    return DnsPlan(proxy.dns, credentials, tuple(sorted(machines, key=lambda each: each.node)), origin)
 
 
 def is_being_published(host: str, plan: DnsPlan, state: DnsState, now_ms: int) -> bool:

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import hashlib
 from typing import Final
 
 import msgspec
 
 NODES: Final = b"/zookeeper/config/nodes"  # a virtual znode, whose data is a NodeList as JSON
 CLUSTER_ID_WORD: Final = b"clid"  # a four-letter word, to which every node responds with `NodeList.cluster_id`
+
+
+def public_cluster_id(cluster_id: int) -> str:
+    """Return a cluster's id for clients. It is a hash, because it is public and the nodes check the id among themselves."""
+    return hashlib.sha256(b"%d" % cluster_id).hexdigest()[:32]
 
 
 class NodeList(msgspec.Struct, frozen=True):

@@ -42,6 +42,8 @@ from loggos.node.replica import Replica
 from loggos.node.wire import frame
 from loggos.operations.problems.model import Problem
 from loggos.operations.service import NodeService, ServiceContext
+from loggos.operations.settings import SETTINGS, SettingsStateMachine
+from loggos.protocols.succession import origin_in
 from loggos.streams.state_machine import STREAMS, StreamsMachine
 from loggos.streams.topics.changes import PUBLISH_LEVEL, PublishTopic
 
@@ -236,6 +238,9 @@ class BackupsNodeService(NodeService, BaseLogListener):
             leaders=[broker.node for broker in topics.brokers if topics.led_by.count(broker.node)],
             offline=list(islice(offline, OFFLINE_NAMED_MAX)),
             omits_logs=bool(logs),
+            cluster_id=self._replica.mesh.hello.cluster_id,
+            nodes=tuple(filter(None, self._context.client_addresses().values())),
+            origin=origin_in(cast(SettingsStateMachine, registry.machines.get(SETTINGS) or SettingsStateMachine()).rows),
         )
 
     async def _save(self, copy: _StateCopy) -> Begun:

@@ -36,6 +36,7 @@ from loggos.operations.monitor.duties import (
 from loggos.operations.monitor.saved_settings import SavedSettings
 from loggos.operations.problems.kinds import problem
 from loggos.operations.settings import SettingRow, SettingsStateMachine
+from loggos.protocols.succession import Origin, origin_in
 from loggos.runtime.running_node import RunningNode
 from loggos.streams.state_machine import STREAMS, StreamsMachine
 
@@ -128,6 +129,9 @@ class MonitorSupervisor:
     def _assignment(self, rows: tuple[SettingRow, ...]) -> Assignment:
         if is_rehearsal(self._replica.registry):
             return self._constants
+        origin = origin_in(rows)
+        if origin.yielded:  # Its heartbeat would hide the silence of the cluster that it has yielded to.
+            rows = tuple(row for row in rows if row.kind != "heartbeat" or row.wall_ms > origin.yielded_ms)
         kinds = {row.kind for row in rows}
         duties = tuple(duty for duty in DUTIES if kinds.intersection(duty.kinds))
         may_check = self._node.is_leader and self._replica.level >= SettingsStateMachine.LEVEL
@@ -135,9 +139,10 @@ class MonitorSupervisor:
         if may_check and (checks or kinds.intersection(SLOW_CHECKS.kinds)):
             duties += (SLOW_CHECKS,)
         assignment = replace(self._constants, leader=int(self._replica.leader), duties=duties, checks=checks, rows=rows)
-        return self._with_dns(self._with_certificates(assignment)) if may_check else assignment
+        is_acting = may_check and not origin.yielded
+        return self._with_dns(self._with_certificates(assignment), origin) if is_acting else assignment
 
-    def _with_dns(self, assignment: Assignment) -> Assignment:
+    def _with_dns(self, assignment: Assignment, origin: Origin) -> Assignment:
         fleet = self._node.placement.fleet
         proxy = proxy_spec(fleet)
         if proxy is None or proxy.dns is None:
@@ -145,7 +150,8 @@ class MonitorSupervisor:
         if not self._follows_proxies:
             self._follows_proxies = True
             self._replica.subscribe(FLEET, _ProxyChanges(fleet, self._wake.set))
-        return replace(assignment, duties=(*assignment.duties, DNS_RECORDS), dns=dns_plan(fleet, self._node.settings.keys()))
+        plan = dns_plan(fleet, self._node.settings.keys(), origin)
+        return replace(assignment, duties=(*assignment.duties, DNS_RECORDS), dns=plan)
 
     def _with_certificates(self, assignment: Assignment) -> Assignment:
         node = self._node

@@ -34,9 +34,11 @@ from loggos.operations.problems.kinds import SLOW_CHECKS, kinds_of, problem
 from loggos.operations.problems.messages import RESPONSE_TIMEOUT_S, DiskReport, NodeReport
 from loggos.operations.problems.metrics import Survey, WorkloadSample
 from loggos.operations.problems.model import Problem, ProblemList, Severity
+from loggos.operations.problems.succession import succession_problems
 from loggos.operations.problems.workloads import with_release_problems
 from loggos.operations.problems.zones import ZoneRisks
 from loggos.operations.settings import SettingsStateMachine
+from loggos.protocols.succession import origin_in
 from loggos.streams.log.compression import has_codecs
 from loggos.streams.state_machine import StreamsMachine
 
@@ -228,6 +230,7 @@ class ProblemChecks:
 
     async def _members(self) -> list[Found]:
         found = [Found(workloads.REHEARSAL)] if self._fleet.is_rehearsal else []
+        found += map(Found, succession_problems(origin_in(self._node.settings.machine.rows)))
         for node in self._node.placement.draining():
             progress = await self._node.placement.known_progress(node)
             if progress.is_draining and progress.blockers and not progress.can_remove:
@@ -280,7 +283,7 @@ class ProblemChecks:
 
     async def _dns(self) -> list[Found]:
         settings = self._node.settings
-        if (plan := dns_plan(self._fleet, settings.keys())) is None:
+        if (plan := dns_plan(self._fleet, settings.keys(), origin_in(settings.machine.rows))) is None:
             return []
         return list(map(Found, dns_problems(plan, dns_state(settings.machine.of(DNS)))))
 

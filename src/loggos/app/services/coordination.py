@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from dataclasses import replace
 from typing import Any
 
@@ -23,7 +22,7 @@ from loggos.node.connection_limits import ConnectionLimits
 from loggos.node.membership.peer_admission import Roster
 from loggos.node.replica import Replica
 from loggos.operations.service import NodeService, ServiceContext
-from loggos.protocols.node_list import NodeList
+from loggos.protocols.node_list import NodeList, public_cluster_id
 
 
 def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLimits()) -> ServiceOptions:
@@ -71,8 +70,7 @@ def _for_client(config: NodeConfig, settings: bytes, client: str) -> bytes:
 
 
 def _cluster_id(replica: Replica) -> str:
-    """Return the cluster's id for clients. It is a hash, because it is public and the nodes check the id among themselves."""
-    return hashlib.sha256(b"%d" % replica.mesh.hello.cluster_id).hexdigest()[:32]
+    return public_cluster_id(replica.mesh.hello.cluster_id)
 
 
 class CoordinationNodeService(NodeService):

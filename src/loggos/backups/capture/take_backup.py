@@ -21,6 +21,7 @@ import msgspec
 
 from loggos import __version__
 from loggos.backups.capture.session import BackupSession, DataUnavailableError, SourceError
+from loggos.backups.capture.store_claim import claim_store
 from loggos.backups.messages import PIECE_BYTES, VERSION, BackupError, ReadBatches, ReadBlock, state_chunks
 from loggos.backups.repository.manifest import BatchPiece, BlockEntry, Manifest, PartitionEntry, Piece
 from loggos.backups.repository.repository import Repository
@@ -119,11 +120,18 @@ class _BackupWriter:
         self._stored = {} if is_full else repository.object_sizes()
         self._uploads: deque[transfers.Transfer[int]] = deque()
         self.has_written = False  # whether the repository may hold any data of this backup
-        names = repository.all_names()
-        self.last = max(names, default="")
-        self.newest = max((name for name in names if session.is_interim or not is_interim(name)), default="")
-        self._newest_manifest = self._readable(self.newest) if self.newest else None
+        self.last = max(repository.stored_names(), default="")
+        self.newest = ""
+        self._newest_manifest: Manifest | None = None
+        self._choose_base()
         self.read_bytes = self.stored_bytes = self._done_bytes = self._total_bytes = 0
+
+    def _choose_base(self) -> None:
+        names = [name for name in self._repository.all_names() if name <= self.last]
+        newest = max((name for name in names if self._session.is_interim or not is_interim(name)), default="")
+        if newest != self.newest:
+            self.newest = newest
+            self._newest_manifest = self._readable(newest) if newest else None
 
     def _readable(self, name: str) -> Manifest | None:
         """Return a backup's manifest, or None if it is damaged, which must not prevent the next backup."""
@@ -138,6 +146,9 @@ class _BackupWriter:
     def copy(self) -> Manifest:
         """Store everything that the backup needs, and return its manifest."""
         begun = self._session.begun
+        claim = partial(claim_store, self._repository, begun.origin, begun.history)
+        if transfers.Transfer(claim).take(self._keep_alive):
+            self._choose_base()
         self._check_same_cluster()
         keys = self._session.read_sealing_keys() if self._repository.has_passphrase else []
         state, blocks = self._copy_state()
@@ -166,6 +177,9 @@ class _BackupWriter:
             blocks=copied,
             sealing_keys=keys,
             unsaved=self._session.unsaved,
+            cluster_id=begun.cluster_id,
+            nodes=begun.nodes,
+            origin=begun.origin,
         )
 
     def _check_same_cluster(self) -> None:

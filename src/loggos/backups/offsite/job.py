@@ -43,8 +43,8 @@ class TaskReport(msgspec.Struct, frozen=True):
     error: str = ""
     is_postponed: bool = False  # The task could not run because old backups are being deleted, which is no failure.
     key_id: bytes | None = None  # the value for the next `Job.key_id`, if shipping has succeeded
-    # Whether the task has listed the store's backups. Only then is `progress.rival` valid, which names the newest backup if
-    # another cluster has taken that.
+    # Whether the task has listed the store's backups. Only then is `progress.rival` valid, which says why the store
+    # is another cluster's.
     has_checked_store: bool = False
 
 

@@ -12,7 +12,6 @@ from it reaches the shipped WAL. A *prune* deletes old backups, and a *drill* is
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
@@ -26,6 +25,7 @@ from loggos.databases.postgres.wal import covers
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem
 from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.succession import TAKE_OVER_COMMAND
 
 if TYPE_CHECKING:
     from loggos.client.admin_api import AdminClient
@@ -91,7 +91,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     settings: int = 0  # likewise for `Survey.settings`
     databases: dict[str, Shipped] = {}
     failures: dict[Task, Failure] = {}  # With a count of 0, the task has waited for a prune from `wall_ms` to `retry_ms`.
-    rival: str = ""  # the newest backup in the store, if another cluster has taken it
+    rival: str = ""  # why the store is another cluster's (rival.py), or ""
 
     def slot_name(self, location: str) -> str:
         """Return the name of the schedule's slot in the change feed. A later schedule gets its own, as its store may differ."""
@@ -206,7 +206,7 @@ def _loss(source: Source, progress: Progress, location: str, now_ms: int) -> Los
 def _error(progress: Progress, shipped: Shipped | None) -> str:
     """Return the gravest reason why the store falls behind, or "". If `shipped` is None, reasons of one database are left out."""
     if progress.rival:
-        return f"another cluster has taken the newest backup there, {progress.rival}, so a restore would return that cluster"
+        return progress.rival
     if shipped is not None and shipped.obstacle:
         return f"a database cannot be restored from backup {shipped.judged}, so it waits for a base backup: {shipped.obstacle}"
     if shipped is not None and shipped.gap_at:
@@ -245,8 +245,7 @@ def problems(survey: Survey, progress: Progress, location: str, now_ms: int) -> 
         cause += f". What a disaster would lose: {at_risk}"
     remedy = "fix the cause, and the store catches up by itself"
     if progress.rival:
-        confirm = f"loggos backup schedule run {shlex.quote(location)} --full"
-        remedy = f"if that cluster still runs, stop it or remove its schedule. Then run `{confirm}` on the one that continues"
+        remedy = f"if that cluster still runs, stop it or remove its schedule. If this one continues, run `{TAKE_OVER_COMMAND}`"
     yield problem("backup_behind", location, f"Commits or files do not reach `{location}`", cause, remedy, "/backups")
 
 

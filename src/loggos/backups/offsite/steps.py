@@ -30,6 +30,7 @@ from msgspec.structs import replace
 
 from loggos.backups.capture.endpoints import BACKUP_END
 from loggos.backups.capture.session import BackupSession
+from loggos.backups.capture.store_claim import OutrankedError
 from loggos.backups.capture.take_backup import take_backup
 from loggos.backups.child import describe_crash, end_with_monitor
 from loggos.backups.messages import BackupError
@@ -37,6 +38,7 @@ from loggos.backups.offsite.archives import STAMP
 from loggos.backups.offsite.endpoints import BACKUP_SURVEY, FEED_ADVANCE, FEED_OPEN, Source, Survey
 from loggos.backups.offsite.file_shipping import FileShipper
 from loggos.backups.offsite.job import Job, TaskReport
+from loggos.backups.offsite.rival import claim_or_yield, unknown_backup
 from loggos.backups.offsite.status import Progress, Shipped, Task, has_wal_to_ship, needs_judging, safe_ms
 from loggos.backups.records.schedule import REASON_CHARS_MAX
 from loggos.backups.records.schedule_folder import require_folder
@@ -72,7 +74,7 @@ class _Findings:
     """What a task has established so far. It is reported even if the task fails afterwards."""
 
     shipped: dict[str, Shipped] = field(default_factory=dict)  # what is safe in the store, by database
-    rival: str | None = None  # the name of the rival's backup, "" without a rival, or None until the task has checked
+    rival: str | None = None  # why the store is a rival's, "" without a rival, or None until the task has checked
 
 
 class _Steps:
@@ -221,7 +223,8 @@ class _Steps:
             self._findings.shipped[source.database] = replace(shipped, gap_at=source.wal_files)
 
     def _newest_backup(self) -> str:
-        """Return the name of the newest backup in the store. Raises BackupError if it has none, or only interim ones."""
+        """Return the name of the newest backup in the store. Raises BackupError if it has none, or is a higher cluster's."""
+        claim_or_yield(self._api, self._repository, [row.name for row in self._survey.backups])
         names = self._repository.all_names()
         if all(map(is_interim, names)):
             # This call raises the error that there is no regular backup, without which WAL and interim backups are of no use.
@@ -230,8 +233,7 @@ class _Steps:
 
     def _check_for_rival(self, newest: str) -> None:
         """Record whether another cluster has taken the newest backup in the store."""
-        is_own = any(row.name == newest for row in self._take_survey().backups)
-        self._findings.rival = "" if is_own else newest
+        self._findings.rival = unknown_backup(newest, [row.name for row in self._take_survey().backups])
 
     def take_interim(self) -> Progress:
         """Take an interim backup, and return a progress with the cluster's checksums from before the backup began."""
@@ -239,7 +241,7 @@ class _Steps:
         self._forget_interim_backups(keep=newest)
         self._check_for_rival(newest)
         if self._findings.rival:
-            raise BackupError(f"another cluster has taken the newest backup there, {newest}")
+            raise BackupError(self._findings.rival)
         tails = {source.database: self._start_of_tail(source) for source in self._survey.sources}
         # The slot is opened first, so that each change of a file is in the backup, in the feed, or in both.
         opened = self._api.send(FEED_OPEN(self._slot)) if self._survey.feed else None
@@ -283,6 +285,9 @@ def carry_out(job: Job, api: AdminClient) -> TaskReport:
             report = steps.ship_files()
         else:
             report = TaskReport(steps.take_interim())
+    except OutrankedError as error:
+        findings.rival = error.evidence
+        report = TaskReport(error=str(error)[:REASON_CHARS_MAX])
     except (LoggosError, OSError) as error:
         report = TaskReport(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
     except Exception as error:

@@ -14,6 +14,7 @@ import msgspec
 from loggos.backups.messages import BackupError, PassphraseError
 from loggos.backups.repository.outcome import Outcome
 from loggos.base.engine_names import PAXOS
+from loggos.protocols.succession import Origin
 
 if TYPE_CHECKING:
     from loggos.backups.repository.encryption import Key, Keyring
@@ -89,6 +90,10 @@ class Manifest(msgspec.Struct, frozen=True):
     consensus: str = PAXOS  # only the default for a restore: the contents suit either engine
     sealing_keys: list[bytes] = []  # of the fleet's secrets; only in an encrypted backup
     unsaved: dict[str, str] = {}  # a warning for each workload whose database or volumes could not be saved, by its name
+    # By these, a restore recognises the cluster if it still runs. `nodes` are the addresses for ZooKeeper clients.
+    cluster_id: int = 0
+    nodes: tuple[str, ...] = ()
+    origin: Origin = Origin()
 
     def pieces(self) -> Iterator[Piece]:
         """Yield a reference (SHA-256 and size) to each stored piece of the backup's metadata snapshot, partitions and blocks."""

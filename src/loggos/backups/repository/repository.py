@@ -6,6 +6,7 @@ keys/ID                exists if the repository is encrypted (repository_keys.py
 verified/NAME          exists if a schedule or a prune has read that backup, and found it intact
 replaced/NAME          exists if a schedule has repeated that backup to repair damage, so that a prune counts only the repair
 pruned/NAME            exists if a prune has deleted the backups before that one, which thus are not lost
+lines/NAME.LINE        exists if a restored cluster has taken that backup (lines.py)
 locks/KIND-TIME-ID     exists while a backup or a prune runs; it is empty, so that a prune works on a full disk
 wal/                   the WAL that follows the backups. tail.py describes it, and the interim backups
 files/                 the changes of files that follow the backups (file_tail.py)
@@ -23,11 +24,14 @@ from typing import Final, Literal
 from loggos.backups.messages import BackupError
 from loggos.backups.repository import repository_keys
 from loggos.backups.repository.encryption import OVERHEAD_BYTES, Key, Keyring
+from loggos.backups.repository.lines import FOLDER as LINES_FOLDER
+from loggos.backups.repository.lines import Entry, Lines, parse_entries
 from loggos.backups.repository.manifest import Manifest, Piece, decode_manifest, encode_manifest, manifest_path
 from loggos.backups.repository.tail import is_interim
 from loggos.backups.stores.store import Store
 from loggos.backups.stores.store_connection import Options
 from loggos.backups.stores.transfers import in_order
+from loggos.protocols.succession import Line
 
 _MANIFEST: Final = re.compile(r"(\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{8})\.json")
 _OBJECT: Final = re.compile(r"objects/([0-9a-f]{2})/\1[0-9a-f]{62}")
@@ -48,6 +52,7 @@ class Repository(Store):
     ) -> None:
         super().__init__(url, options=options)
         self.clock = clock
+        self.presumed: list[Entry] = []  # signs of life that this reader has found, but has not recorded in the store
         self.use_passphrase(passphrase)
 
     # --- encryption -------------------------------------------------------------------------------------------------------------
@@ -96,8 +101,22 @@ class Repository(Store):
         return [name for name in self.all_names() if not is_interim(name)]
 
     def all_names(self) -> list[str]:
-        """Return the names of the backups, the oldest first."""
+        """Return the names of the backups, the oldest first, without those of a copy that its original has displaced."""
+        lines = self.lines()
+        return sorted(set(lines.stored) - lines.displaced())
+
+    def stored_names(self) -> list[str]:
+        """Return the names of all backups, the oldest first, including the interim and the displaced ones."""
         return sorted(match[1] for file in self.entries("backups") if (match := _MANIFEST.fullmatch(file)))
+
+    def lines(self) -> Lines:
+        """Return which cluster has taken each backup."""
+        stored = self.stored_names()  # listed first, because a backup's line is recorded before its manifest is written
+        return Lines(stored, [*parse_entries(self.entries(LINES_FOLDER)), *self.presumed])
+
+    def record(self, entry: Entry) -> None:
+        """Store the line of a backup, or a cluster's sign of life."""
+        self.write(entry.path, b"")
 
     def existing_names(self) -> list[str]:
         """Return the names of the backups, the oldest first. Raises BackupError if there is none."""
@@ -108,7 +127,9 @@ class Repository(Store):
 
     def manifest(self, name: str = "") -> Manifest:
         """Return the manifest of the named backup, or of the newest one. Raises BackupError if it is missing or damaged."""
-        names = self.all_names() if is_interim(name) else self.existing_names()
+        names = self.stored_names() if name else []
+        if name not in names and not is_interim(name):
+            names = self.existing_names()
         name = name or names[-1]
         data = self.read(manifest_path(name)) if name in names else None
         if data is None:
@@ -118,6 +139,8 @@ class Repository(Store):
     def write_manifest(self, manifest: Manifest) -> None:
         """Write the manifest that completes a backup."""
         self.prepare_to_write()  # an encrypted backup may have begun since a plain one did
+        if manifest.origin.line != Line():
+            self.record(Entry(manifest.name, manifest.origin.line))
         if is_interim(manifest.name):
             self.write(f"replaced/{manifest.name}", b"")
         self.write(manifest_path(manifest.name), encode_manifest(manifest, self._key_for_writing()))
@@ -133,7 +156,7 @@ class Repository(Store):
 
     def lost(self, expected: Iterable[str]) -> list[str]:
         """Return those of these backups that are gone although no prune has deleted them, the oldest first."""
-        missing = set(expected).difference(self.names())
+        missing = set(expected).difference(self.stored_names())
         first_kept = max(self.marked("pruned"), default="")
         return sorted(name for name in missing if name >= first_kept)
 

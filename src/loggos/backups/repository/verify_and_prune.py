@@ -8,10 +8,11 @@ from datetime import date, timedelta
 from typing import Final, NamedTuple
 
 from loggos.backups.messages import BackupError
+from loggos.backups.repository.lines import NAME, time_ms
 from loggos.backups.repository.manifest import ALL_WORKLOADS, Manifest, Piece
 from loggos.backups.repository.repository import Repository, object_path
 from loggos.backups.repository.repository_lock import RepositoryLock
-from loggos.backups.repository.tail import plan_trimming
+from loggos.backups.repository.tail import Trimming, plan_trimming
 from loggos.backups.stores.store import DeleteDeniedError, StoreError
 from loggos.backups.stores.transfers import in_order
 from loggos.base.errors import ConfigError
@@ -96,6 +97,7 @@ def prune(
     keep: int,
     *,
     also_keep: Collection[str] = (),
+    since_ms: int = 0,
     is_dry_run: bool = False,
     progress: Progress = no_progress,
 ) -> Pruned:
@@ -105,6 +107,7 @@ def prune(
     A backup that a repair has replaced does not count toward `keep`. For each database and volume, the last backup that has
     saved it stays, and so does the last verified one that has.
     The last verified backup is deleted only after the newest one has passed a verification.
+    Nothing that is older than `since_ms` is deleted. Displaced backups (lines.py) are deleted by age, but do not count.
     Raises DeleteDeniedError if the credentials may not delete. With `is_dry_run` it only reads, and takes no lock.
     """
     if keep < 1:
@@ -112,7 +115,7 @@ def prune(
     repository.existing_names()  # so that no lock is written to a mistyped URL
     repository.check_passphrase()
     if is_dry_run:
-        return _plan(repository, keep, also_keep, lambda: None).result
+        return _plan(repository, keep, also_keep, since_ms, lambda: None).result
     with RepositoryLock(repository, "prune", on_wait=lambda notice: progress(notice, 0, 0)) as lock:
 
         def keep_alive() -> None:
@@ -121,7 +124,7 @@ def prune(
 
         lock.delete_ended()
         # Plan under the lock. A backup that completed after the plan could rely on objects that it lists as unused.
-        pruned, unused, successor = _plan(repository, keep, also_keep, keep_alive)
+        pruned, unused, successor = _plan(repository, keep, also_keep, since_ms, keep_alive)
         # `_plan` compares only sizes, so all the backups to keep may be damaged, and a verified one the last that restores.
         if successor:
             _verify_successor(repository, lock, successor, progress)
@@ -156,6 +159,7 @@ def _outdated_marks(repository: Repository, kept: list[str]) -> list[str]:
         *(f"replaced/{name}" for name in repository.marked("replaced").difference(kept)),
         *(f"drilled/{mark}" for mark in repository.entries("drilled") if mark.rpartition(".")[0] not in kept),
         *(f"pruned/{name}" for name in sorted(repository.marked("pruned"))[:-1]),
+        *(entry.path for entry in repository.lines().outdated()),
     ]
 
 
@@ -187,7 +191,7 @@ class _Plan(NamedTuple):
     successor: str  # the backup that must pass a verification first, or ""
 
 
-def _plan(repository: Repository, keep: int, also_keep: Collection[str], on_progress: Callable[[], None]) -> _Plan:
+def _plan(repository: Repository, keep: int, also_keep: Collection[str], since_ms: int, on_progress: Callable[[], None]) -> _Plan:
     """Plan a prune as if the newest backup were verified. If a deletion relies on that, the plan asks for the verification."""
     names = repository.existing_names()
     # A backup and its repair count once, or each repair would push an older backup out.
@@ -203,6 +207,8 @@ def _plan(repository: Repository, keep: int, also_keep: Collection[str], on_prog
 
     # A replaced or unverified backup may be intact or not, so one that is more certain stays beside it.
     spared = {*also_keep, *last_copies(names), *last_copies(counted), *last_copies({*verified, newest})}
+    inherited = [name for name in names if time_ms(name) < since_ms]
+    spared.update(inherited)
     last_verified = {*last_copies(verified), max(verified or marked, default="")}
     removed = [name for name in names if name < first_kept and name not in spared]
     kept = sorted(set(names).difference(removed))
@@ -212,10 +218,37 @@ def _plan(repository: Repository, keep: int, also_keep: Collection[str], on_prog
             unused.pop(piece.sha256, None)
         on_progress()
     since = f"{date.fromisoformat(kept[-1][:8]) - _SPARED_TAIL:%Y%m%d}"
-    trimming = plan_trimming(repository, [name for name in kept if name >= min(first_kept, since)])
+    followed = [name for name in kept if name >= min(first_kept, since)]
+    trimming = plan_trimming(repository, [name for name in followed if name not in inherited] or followed)
+    if inherited:
+        trimming = _sparing(trimming, since_ms, plan_trimming(repository, inherited).needed)
+    trimming = _with_displaced(repository, trimming, first_kept)
     # The manifests in `outdated` must be deleted before their objects.
     by_path = trimming.outdated | {object_path(sha256): size for sha256, size in unused.items() if sha256 not in trimming.needed}
     return _Plan(Pruned(kept, removed, sum(by_path.values())), by_path, "" if last_verified.isdisjoint(removed) else newest)
+
+
+def _sparing(trimming: Trimming, since_ms: int, needed: set[str]) -> Trimming:
+    """Return the trimming without the files that belong to a backup from before `since_ms`, whose objects are `needed`."""
+    earlier = {path for path in trimming.outdated for name in NAME.findall(path) if time_ms(name) < since_ms}
+    return Trimming(trimming.needed | needed, {path: size for path, size in trimming.outdated.items() if path not in earlier})
+
+
+def _with_displaced(repository: Repository, trimming: Trimming, first_kept: str) -> Trimming:
+    """Return the trimming with the displaced backups. Those from `first_kept` on stay, in case they are the wanted ones."""
+    needed = set(trimming.needed)
+    outdated = dict(trimming.outdated)
+    for name in repository.lines().displaced():
+        if name < first_kept:
+            outdated[f"backups/{name}.json"] = 0
+            continue
+        try:
+            needed.update(piece.sha256 for piece in repository.manifest(name).pieces())
+        except StoreError:
+            raise
+        except BackupError:
+            pass  # a copy's damaged backup must not stop the original's prunes
+    return Trimming(needed, outdated)
 
 
 def _last_copies(manifests: Iterator[Manifest]) -> Iterator[str]:

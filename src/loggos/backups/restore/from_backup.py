@@ -28,6 +28,8 @@ from loggos.backups.records.records import withdraw_full_requests
 from loggos.backups.repository.manifest import Manifest, Piece
 from loggos.backups.repository.repository import Repository
 from loggos.backups.repository.verify_and_prune import Progress, no_progress
+from loggos.backups.restore.first_start import ORIGINAL_FILE
+from loggos.backups.restore.original import Succession
 from loggos.backups.restore.recovery import end_sessions, fence_data_processes, offline_registry
 from loggos.backups.restore.resealing import SealedValues, listed
 from loggos.backups.stores.store import StoreError
@@ -80,7 +82,7 @@ def check_empty(data: Path) -> None:
     except OSError as error:
         raise ConfigError(f"cannot use the data directory {data}: {error.strerror}: choose another") from None
     # A real node's directory has these entries too. Only RESTORING shows that `_start_over` may delete them.
-    remains = (RESTORING, *RESTORED_ENTRIES) if RESTORING in names else ()
+    remains = (RESTORING, ORIGINAL_FILE, *RESTORED_ENTRIES) if RESTORING in names else ()
     if found := sorted(names.difference(remains, ["lost+found"])):
         raise ConfigError(
             f"{data} is not empty (it contains {found[0]}): a restore overwrites nothing, so name an empty directory"
@@ -113,7 +115,7 @@ def _start_over(data: Path) -> None:
     """Leave a data directory that has passed `check_empty` with nothing but an empty subdirectory for an unfinished restore."""
     staging = data / RESTORING
     staging.mkdir(mode=0o700, exist_ok=True)
-    for path in [*(data / name for name in RESTORED_ENTRIES), *staging.iterdir()]:
+    for path in [*(data / name for name in (ORIGINAL_FILE, *RESTORED_ENTRIES)), *staging.iterdir()]:
         if path.is_dir():
             shutil.rmtree(path)
         else:
@@ -181,6 +183,7 @@ class Restore:
         self.unreadable: list[str] = []
         self.tail = TailRestore(repository, manifest, progress, with_tail=with_tail)
         self.volumes_ms = manifest.wall_ms  # when the copies of volumes were made; earlier for an interim backup
+        self.succession = Succession(repository)  # not used by a rehearsal
         self._saved_keys = saved_keys
         self._is_rehearsal = is_rehearsal
         self._repository = repository
@@ -197,7 +200,8 @@ class Restore:
     def load(self) -> None:
         """Load the backup's snapshot of the cluster's metadata into memory. Nothing is written.
 
-        Raises BackupError if that is damaged or incomplete, and ConfigError if the saved keys are another cluster's.
+        Raises BackupError if that is damaged or incomplete, and ConfigError if the saved keys are another cluster's, or if
+        the backup's cluster still runs.
         """
         name = self.manifest.name
         try:
@@ -206,6 +210,8 @@ class Restore:
         except (InternalError, DamageError) as error:
             what = f"cannot load backup {name}, which Loggos {self.manifest.release} has taken"
             raise BackupError(f"{what}: {error}. Nothing was restored") from None
+        if not self._is_rehearsal:
+            self.succession.begin(self._registry, self.manifest)
         self._end_activity()
         if self.manifest.is_enforced:  # also on the nodes that start empty, whatever their configuration says
             self._apply(USERS, Enforce())
@@ -321,7 +327,8 @@ class Restore:
             await env.disk.sync_dir("")
             try:
                 directory = await self._write_data(staging / DATA_PROCESS, config.id)
-            except BackupError:
+                self.succession.confirm(data)
+            except (BackupError, ConfigError):
                 _start_over(data)
                 with suppress(OSError):  # another program may use a parent meanwhile
                     for path in created:

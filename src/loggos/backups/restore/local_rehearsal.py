@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 from loggos.backups.capture.rehearsal import is_rehearsal, mark_as_rehearsal
+from loggos.backups.restore.first_start import ORIGINAL_FILE
 from loggos.backups.restore.from_backup import RESTORED_ENTRIES
 from loggos.backups.restore.recovery import offline_registry
 from loggos.base.errors import ConfigError
@@ -23,12 +24,13 @@ def ensure_rehearsal(data: Path) -> None:
             f"{data} holds neither a rehearsal nor a restore that has yet to start: "
             "run `loggos restore URL --data DIR --rehearsal` with an empty directory"
         )
+    (data / ORIGINAL_FILE).unlink(missing_ok=True)  # a rehearsal may run beside its original
 
 
 async def _ensure(data: Path) -> bool:
     env = HostEnvironment(data)
     try:
-        is_unused = set(await env.disk.list("")) == set(RESTORED_ENTRIES)
+        is_unused = set(await env.disk.list("")) - {ORIGINAL_FILE} == set(RESTORED_ENTRIES)
         registry = offline_registry()
         report = await read_state(env.disk, registry)
         if is_rehearsal(registry):

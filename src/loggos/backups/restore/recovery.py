@@ -18,6 +18,7 @@ from typing import Any, cast
 import msgspec
 
 from loggos.backups.capture.state_machine import BackupsStateMachine
+from loggos.backups.restore.original import check_no_quorum, mark_as_recovered
 from loggos.base.engine_names import PAXOS
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import NO_NODE, Slot
@@ -172,6 +173,8 @@ async def _build_recovered(
             ballot, damages = await _read_quarantined(data / name, registry)
     if not registry.slot:
         raise ConfigError(f"cannot read any state from {data}: {damages[0] if damages else 'it holds no data'}")
+    check_no_quorum(registry, former.cluster_id)
+    mark_as_recovered(registry)
     summary = RecoverySummary(identity, len(machine.tree.nodes), registry.index, registry.stamps.wall_ms, ballot, damages)
     kept = identity.voters  # the nodes on which replicas stay in service
     nodes = keep_only_voter(registry, members, identity.node)

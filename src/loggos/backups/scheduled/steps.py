@@ -20,6 +20,7 @@ from loggos.backups.capture.take_backup import take_backup
 from loggos.backups.child import describe_crash, end_with_monitor
 from loggos.backups.messages import BackupError
 from loggos.backups.offsite.archives import tail_problems
+from loggos.backups.offsite.rival import claim_or_yield
 from loggos.backups.records.drills import Drill, needs_drill
 from loggos.backups.records.schedule import REASON_CHARS_MAX, Result, Step, scheduled_ms
 from loggos.backups.records.schedule_folder import require_folder
@@ -94,6 +95,7 @@ class _Steps:
     def _back_up(self) -> Result:
         status = self._job.status
         repository = self._repository
+        since_ms = self._claim()
         lost = repository.lost(status.held)
         is_repair = status.is_damaged and self._is_own_repository()
         now_ms = time.time_ns() // 1_000_000
@@ -106,7 +108,7 @@ class _Steps:
         try:
             manifest = take().manifest
         except StoreError as error:
-            if not self._make_room(error):
+            if not self._make_room(error, since_ms):
                 raise
             manifest = take().manifest
         held.append(manifest.name)
@@ -116,7 +118,12 @@ class _Steps:
         every_ms = self._job.schedule.drill_every_ms
         return replace(result, needs_drill={name: needs_drill(status.drills.get(name), every_ms, now_ms) for name in databases})
 
-    def _make_room(self, error: StoreError) -> bool:
+    def _claim(self) -> int:
+        """Raise unless the cluster may use the store. Return the time before which its backups are an original's, or 0."""
+        history = [row.name for row in self._api.send(BACKUP_LIST())]
+        return max(claim_or_yield(self._api, self._repository, history).line.restores_ms, default=0)
+
+    def _make_room(self, error: StoreError, since_ms: int) -> bool:
         """Prune after the store has failed a backup, and return whether that freed anything. No error code means "full" to all.
 
         Without a verified backup, only the data of failed backups is deleted. After what may be a network error, that data alone
@@ -133,7 +140,7 @@ class _Steps:
             is_sound = Step.VERIFY not in status.failures and not self._repository.lost(status.held)
             if is_sound and status.verified and status.verified.name in names:
                 spared = [status.verified.name, *drilled_backups(self._repository)]
-            run = partial(prune, self._repository, keep, also_keep=spared, progress=self._progress)
+            run = partial(prune, self._repository, keep, also_keep=spared, since_ms=since_ms, progress=self._progress)
             if not isinstance(error, StoreUnavailableError) or run(is_dry_run=True).removed:
                 return run().freed_bytes > 0
         return False
@@ -173,6 +180,7 @@ class _Steps:
     def _prune(self) -> Result:
         assert self._job.status.verified is not None
         verified = self._job.status.verified.name
+        since_ms = self._claim()
         if verified not in self._repository.names():
             return Result()
         if lost := self._repository.lost(self._job.status.held[-1:]):
@@ -181,7 +189,7 @@ class _Steps:
             return Result("this cluster has no record of the newest backup there, so nothing was deleted")
         try:
             spared = [verified, *drilled_backups(self._repository)]
-            prune(self._repository, self._job.schedule.keep, also_keep=spared, progress=self._progress)
+            prune(self._repository, self._job.schedule.keep, also_keep=spared, since_ms=since_ms, progress=self._progress)
         except DeleteDeniedError as error:
             return Result(f"{error}. If this key must not delete, set the schedule again with `--keep 0`")
         return Result(name=verified)

@@ -32,6 +32,7 @@ class SetupRequest:
     accepts_loss: bool = False  # True if that replacement may go ahead although data is lost.
     secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
     omits_secrets: bool = False  # True if the restore may go ahead although the backup lacks the key of its secrets.
+    takes_over: bool = False  # True if the restored cluster replaces its original, even if that runs.
 
 
 class Role(Enum):

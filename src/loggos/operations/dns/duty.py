@@ -16,9 +16,11 @@ import msgspec
 
 from loggos.base.errors import LoggosError, NotReadyError
 from loggos.operations.dns.keeper import RecordKeeper
+from loggos.operations.dns.ownership import HeldError
 from loggos.operations.dns.providers import open_zone
-from loggos.operations.dns_plan import DNS, RECORDS, DnsState
+from loggos.operations.dns_plan import DNS, RECORDS, DnsPlan, DnsState
 from loggos.operations.monitor.context import DutyContext
+from loggos.protocols.succession import ORIGIN
 
 logger = logging.getLogger(__name__)
 
@@ -50,6 +52,19 @@ class _Setting:
         return self._context.put(DNS, RECORDS, state, expected)
 
 
+def _advance(context: DutyContext, keeper: RecordKeeper, plan: DnsPlan) -> float:
+    """Make one pass, and return the seconds until the next. Raises LoggosError."""
+    # Read before the pass, so that a take-over by the owner during the pass is not overwritten.
+    version = max((each.version for each in context.settings(ORIGIN)), default=0)
+    try:
+        return max(keeper.advance(plan) / 1000 - time.time(), 0)
+    except HeldError as error:
+        logger.warning("DNS records are left to another cluster", {"why": str(error)})
+        now_ms = max(int(time.time() * 1000), error.taken_over_ms)
+        context.put(ORIGIN, ORIGIN, plan.origin.yielding(str(error), now_ms), version)  # which ends this duty
+        return RETRY_S
+
+
 def run(context: DutyContext) -> None:
     """Advance the records whenever a machine or the settings change, until the duty is stopped."""
     keeper = RecordKeeper(
@@ -63,8 +78,7 @@ def run(context: DutyContext) -> None:
         pause_s = RETRY_S
         try:
             if plan is not None:
-                next_pass_ms = keeper.advance(plan)
-                pause_s = max(next_pass_ms / 1000 - time.time(), 0)
+                pause_s = _advance(context, keeper, plan)
             failed_passes = 0
         except LoggosError as error:
             failed_passes += 1

@@ -16,6 +16,7 @@ Invariants:
 - Each change directly follows a write to the log that expects the version of the state. A leader without a quorum, or one that
   has been overtaken, fails at that write.
 - No set of records is ever emptied. If no chosen machine has an address of one IP version, those records stay as they are.
+- Addresses that the cluster has not published are replaced only if no higher cluster holds the records (ownership.py).
 - The records count as correct only once they have been read back.
 """
 
@@ -29,6 +30,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from loggos.fleet.specs.workloads import RFC_2136, ProxyDns
+from loggos.operations.dns.ownership import Ownership, Probe, claim_of, probe_original
 from loggos.operations.dns.steering import next_return_ms, steer
 from loggos.operations.dns.zone import RecordSet, Zone, ZoneError
 from loggos.operations.dns_plan import DnsPlan, DnsState
@@ -68,6 +70,7 @@ class RecordKeeper:
     """Keeps the records while its node leads.
 
     `open_zone` takes the settings and the credentials, and raises ZoneError. `current_plan` is asked during an attempt.
+    `probe` looks for a restored cluster's original.
     """
 
     def __init__(
@@ -76,7 +79,9 @@ class RecordKeeper:
         open_zone: Callable[[ProxyDns, str], Zone],
         now_ms: Callable[[], int],
         current_plan: Callable[[], DnsPlan | None],
+        probe: Probe = probe_original,
     ) -> None:
+        self._probe = probe
         self._store = store
         self._current_plan = current_plan
         self._open_zone = open_zone
@@ -91,7 +96,7 @@ class RecordKeeper:
     def advance(self, plan: DnsPlan) -> int:
         """Choose the machines, make an attempt if one is due, and return the time at which to call this again.
 
-        Raises LoggosError if the log has rejected a write.
+        Raises LoggosError if the log has rejected a write, and HeldError if another cluster holds the records.
         """
         stored, version = self._store.read()
         if version > self._version:  # another leader has written meanwhile
@@ -146,9 +151,10 @@ class RecordKeeper:
         """Correct the records, store the outcome, and schedule the next audit or retry."""
         digest = plan.digest(addresses)
         was_verified = self._state.verified == digest
+        ownership = Ownership(plan, self._state, self._probe, self._spend)
         # Until the attempt has succeeded, the records may have both the former and the wanted addresses.
         self._state = replace(self._state, published=tuple(sorted({*self._state.published, *addresses})))
-        failure = self._correct_all(plan, addresses)
+        failure = self._correct_all(plan, addresses, ownership)
         now_ms = self._now_ms()
         if not failure:
             self._state = replace(self._state, published=tuple(sorted(addresses)))
@@ -166,7 +172,7 @@ class RecordKeeper:
             self._due_ms = now_ms + (AUDIT_MS if was_verified else FIRST_AUDIT_MS)
             self._failures = 0
 
-    def _correct_all(self, plan: DnsPlan, addresses: list[str]) -> str:
+    def _correct_all(self, plan: DnsPlan, addresses: list[str], ownership: Ownership) -> str:
         """Correct each set of records, and return the first failure, or "". One name that fails does not delay the others."""
         by_kind = {
             "A": frozenset(each for each in addresses if ":" not in each),
@@ -184,14 +190,25 @@ class RecordKeeper:
                 self._require_named_machines_serve()
                 try:
                     if values:
-                        self._correct(zone, name, kind, RecordSet(values, plan.settings.ttl_s))
+                        self._correct(zone, name, kind, RecordSet(values, plan.settings.ttl_s), ownership)
                     else:
                         self._require_harmless(zone, name, kind, plan)
                 except ZoneError as error:
                     failures.append(error)
                     if error.is_general:
                         break
+            if not any(each.is_general for each in failures):
+                try:
+                    self._claim(zone, plan, ownership)
+                except ZoneError as error:
+                    failures.append(error)
         return str(failures[0]) if failures else ""
+
+    def _claim(self, zone: Zone, plan: DnsPlan, ownership: Ownership) -> None:
+        """Publish a take-over once, so that the former holder of the records leaves them alone. Raises ZoneError."""
+        if self._state.claimed != claim_of(plan):
+            ownership.claim(zone, lambda: self._save(self._state))
+            self._state = replace(self._state, claimed=claim_of(plan))
 
     def _require_named_machines_serve(self) -> None:
         """Raise _OutdatedError if a chosen machine has failed: its withdrawal must not wait for an attempt of up to a minute."""
@@ -213,12 +230,13 @@ class RecordKeeper:
             if not owner.is_serving and not owner.is_leaving:
                 raise ZoneError(f"the last {kind} record of {name} stays, although node {owner.node} does not serve")
 
-    def _correct(self, zone: Zone, name: str, kind: str, wanted: RecordSet) -> None:
+    def _correct(self, zone: Zone, name: str, kind: str, wanted: RecordSet, ownership: Ownership) -> None:
         """Read one set of records, and if it differs, change it and read it back. Raises ZoneError."""
         self._spend()
         found = zone.read(name, kind)
         if found.values == wanted.values and found.ttl_s <= wanted.ttl_s:
             return
+        ownership.check(zone, name, found.values)
         self._spend(calls=2)  # the change and the read after it
         self._save(replace(self._state, verified=""))
         zone.change(name, kind, found, wanted.values)

@@ -45,6 +45,7 @@ KINDS: Final = {
     "maintenance": Kind("members", _WARNING, WORK_S),
     "drain_stuck": Kind("members", _WARNING, REPAIR_S),
     "rehearsal": Kind("members", _WARNING, WORK_S),
+    "cluster_superseded": Kind("members", _CRITICAL, AT_ONCE),
     "security_unfinished": Kind("security", _WARNING, WORK_S),
     "partitions_offline": Kind("streams", _CRITICAL, REBOOT_S, "topic"),
     "partitions_under_min_isr": Kind("streams", _CRITICAL, REBOOT_S, "topic"),

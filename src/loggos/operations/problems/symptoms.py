@@ -52,6 +52,7 @@ _KINDS_BY_SECTION: Final = {
         "backup_unencrypted",
         "volume_not_backed_up",
         "backup_behind",
+        "cluster_superseded",
         "backup_verify_failed",
         "backup_prune_failed",
         "backup_drill_failed",

@@ -1,0 +1,33 @@
+"""The command `loggos backup take-over`."""
+
+from __future__ import annotations
+
+import json
+
+from loggos.backups.offsite.rival import take_over as rank_first
+from loggos.backups.scheduled.client import ScheduleClient
+from loggos.cli.connection import AdminOptions
+from loggos.cli.framework import JsonOption, YesOption
+from loggos.cli.options import confirm
+
+
+def take_over(admin: AdminOptions, yes: YesOption = False, as_json: JsonOption = False) -> None:
+    """Make this cluster the one that keeps the backups and DNS records, instead of its original or a restored copy.
+
+    Each schedule takes a full backup, and may then prune the other cluster's backups. If the other cluster runs or returns, it
+    stops its backups, DNS updates and heartbeat, but not its workloads.
+
+    Example: loggos backup take-over
+    """
+    api = admin.client()
+    client = ScheduleClient(api)
+    locations = [each.schedule.location for each in client.destinations() if each.schedule]
+    stores = "".join(f", the backups in {location}" for location in locations)
+    confirm(f"This cluster takes over the DNS records{stores} and the heartbeat. A later restore returns its data.", yes=yes)
+    rank_first(api)
+    for location in locations:
+        client.request(location, is_full=True)
+    if as_json:
+        print(json.dumps({"locations": locations}))
+    else:
+        print("This cluster has taken over." + (" Follow its backup with `loggos backup schedule show`." if locations else ""))
