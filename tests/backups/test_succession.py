@@ -1,5 +1,7 @@
 """An original and its restored copies share one store, and cannot reach each other."""
 
+import shutil
+
 import pytest
 from msgspec.structs import replace
 
@@ -42,7 +44,8 @@ class Cluster:
         self.history = list(original.history) if original else []
         self.origin = Origin()
         if original:
-            known = Original(cluster_ids=(original.id,), tail_files=count_tail_files(world.open(), [original.id]))
+            shipped = count_tail_files(world.open(), [original.id])
+            known = Original(cluster_ids=(original.id,), location=world.folder, tail_files=shipped)
             self.origin = Origin(world.open().lines().current().restored(world.now_ms), known)
 
     def claim(self):
@@ -140,6 +143,14 @@ def test_a_copy_stops_counting_the_originals_files_but_a_restore_does_not(world,
     original.ship()
     copy.claim()
     assert world.restored_name() == original.history[-1]
+
+
+def test_the_originals_files_in_a_second_store_are_no_sign_of_life(world, original, tmp_path_factory):
+    second = shutil.copytree(world.folder, tmp_path_factory.mktemp("second"), dirs_exist_ok=True)
+    copy = Cluster(world, original)
+    world.folder = str(second)
+    original.ship()  # before the disaster, while the first store was behind
+    assert copy.back_up() == world.restored_name()
 
 
 def test_a_trial_of_a_restored_cluster_yields_to_it(world, original):

@@ -60,7 +60,7 @@ def stored(folder, database="db"):
 
 
 def report_of_restore(folder, data, *flags):
-    return loggos("restore", str(folder), f"--data={data}", "--nodes=1", *flags, **PASSPHRASE).stderr.decode()
+    return loggos("restore", str(folder), f"--data={data}", "--nodes=1", "--rehearsal", *flags, **PASSPHRASE).stderr.decode()
 
 
 def test_wal_follows_through_outages_gaps_and_prunes(machine, tmp_path):
@@ -151,30 +151,40 @@ def check_damage(original, tmp_path, first):
 
 def test_a_restored_copy_and_its_original_never_mix(machine, tmp_path):
     folder = tmp_path / "store"
-    original = start(machine("original"), **{SPEED_VARIABLE: "15"})  # it finds the copy at its next check of the store
+    former = machine("original")
+    original = start(former)
     original.found(segment(255))
     schedule(original, folder)
     original.await_shipped(segment(255))
     original.archive(segment(256))
     original.await_shipped(segment(256))
 
+    former.kill()
     second = machine("copy")
-    copy = start(second, "--restore", folder)
+    copy = start(second, "--restore", folder, **{SPEED_VARIABLE: "15"})  # it finds the original at its next check of the store
     assert "database db returns with its commits until about" in second.errors.read_text()
     assert "If it was idle after that, none are lost" in second.errors.read_text()
     assert copy.read(f"/postgres.db/1/wals/{segment(256)[:16]}/{segment(256)}.gz") == f"the WAL {segment(256)}".encode() * 500
     copy.await_shipped(segment(256))
     copy.archive(segment(257), content=b"of the copy")
     copy.await_shipped(segment(257))
-    for position in (257, 258):
-        original.archive(segment(position))
-    wait_for(lambda: any(file.name == segment(258) for file in tail_files(opened(folder))))
-    assert "another cluster" in wait_for(original.problem)["cause"]
-    assert original.loss().text == "unknown"
     assert [
         content for _, content in stored_archives(opened(folder), latest_backup(opened(folder))[0])["postgres.db"].tail()
     ] == [b"of the copy"]
+
+    # The original returns, and ships as if there were no copy.
+    original = start(former)
+    for position in (257, 258):
+        original.archive(segment(position))
+    original.await_shipped(segment(258))
+    assert not original.problem()
+    assert stored(folder).last_segment == segment(258)
+    copy.archive(segment(258), content=b"of the copy")
+    copy.cli("backup", "schedule", "run", code=1)
+    assert "the original" in wait_for(copy.problem)["cause"]
+    assert copy.loss().text == "unknown"
     second.erase()
+    former.kill()
 
     [first] = opened(folder).names()
     for name, flags, count in (("named", [], 1), ("latest", ["--latest"], 4)):
@@ -184,8 +194,9 @@ def test_a_restored_copy_and_its_original_never_mix(machine, tmp_path):
 
     # An hour lasts 10 s here.
     third = start(machine("third"), "--restore", folder, **{SPEED_VARIABLE: "360"})
-    assert third.segments()[-1] == segment(257)
-    third.await_shipped(segment(257))
+    assert third.segments()[-1] == segment(258)
+    assert third.read(f"/postgres.db/1/wals/{segment(257)[:16]}/{segment(257)}.gz") != b"of the copy"
+    third.await_shipped(segment(258))
     before = opened(folder).all_names()
     third.put("/uploads/photo", b"a photo")
     wait_for(lambda: opened(folder).all_names() != before)

@@ -102,7 +102,7 @@ def test_an_encrypted_schedule_keeps_the_verified_backup_and_continues_after_a_r
     backup(cluster, "schedule", "rm")
     assert cluster.api.call("settings/list", kind=SCHEDULE) == []
 
-    loggos("restore", str(folder), "--data", str(tmp_path / "restored"), "--nodes", "1", **PASSPHRASE)
+    loggos("restore", str(folder), "--data", str(tmp_path / "restored"), "--nodes", "1", "--take-over", **PASSPHRASE)
     with secured_cluster(tmp_path / "restored") as restored:
         wait_for(lambda: kept[-1] not in names(folder))
         assert names(folder) == [verified, scheduled(restored).status.last.name]
@@ -303,7 +303,7 @@ def test_a_cluster_from_an_older_backup_leaves_the_later_ones_alone(cluster, tmp
     older = names(folder)[-1]
     backup(cluster, folder, **PASSPHRASE)
     before = names(folder)
-    loggos("restore", str(folder), "--backup", older, "--data", str(tmp_path / "restored"), "--nodes", "1", **PASSPHRASE)
+    loggos("restore", str(folder), "--backup", older, f"--data={tmp_path / 'restored'}", "--nodes=1", "--take-over", **PASSPHRASE)
     with secured_cluster(tmp_path / "restored") as restored:
         refusals = lambda: [each for each in scheduled(restored).status.failures.values() if "no record" in each.reason]
         wait_for(lambda: len(refusals()) == 2 or names(folder) != before)

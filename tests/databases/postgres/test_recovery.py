@@ -211,7 +211,9 @@ def test_a_backup_is_incomplete_until_a_base_backup_follows_a_gap(tmp_path):
         assert "`loggos fleet stop failed --remove`" in failure
         fleet.cli("fleet", "stop", "failed", "--remove")
         assert "archive has a gap" in " ".join(fleet.cli("backup", "ls", str(tmp_path / "backups")).stderr.split())
-        restored = loggos("restore", str(tmp_path / "backups"), "--without-secrets", "--data", str(tmp_path / "restored"))
+        restored = loggos(
+            "restore", str(tmp_path / "backups"), "--without-secrets", "--rehearsal", f"--data={tmp_path / 'restored'}"
+        )
         assert restored.returncode == 0 and "archive has a gap" in " ".join(restored.stderr.decode().split())
         assert primary.maintain(0) == 2
         complete = json.loads(fleet.cli("backup", str(tmp_path / "backups"), "--unencrypted", "--json").stdout)["name"]

@@ -203,7 +203,7 @@ def test_a_backup_holds_no_logs_and_its_restored_cluster_ships_them(live, tmp_pa
     assert "holds no logs" in live.cli("backup", str(tmp_path / "backups")).stdout
     assert json.loads(live.cli("backup", "ls", str(tmp_path / "backups"), "--json").stdout)["backups"][0]["partitions"] == 0
     (tmp_path / "lines").write_text("printed after the restore\n")
-    loggos("restore", str(tmp_path / "backups"), f"--data={tmp_path / 'restored'}", "--nodes=1", **PASSPHRASE)
+    loggos("restore", str(tmp_path / "backups"), f"--data={tmp_path / 'restored'}", "--nodes=1", "--take-over", **PASSPHRASE)
     with running_node(tmp_path / "restored") as restored:
         wait_for(lambda: texts(restored, "saved") == ["printed after the restore"], "the restored application's line")
         assert "holds no logs" in " ".join(restored.cli("fleet", "logs", "saved").stderr.split())
