@@ -28,6 +28,7 @@ NOT_RUN = {
     "loggos restore /mnt/backups/orders --topic orders --as orders-restored": PARTIAL,
     "loggos restore /mnt/backups/orders --path /data/reports --as /data/reports-restored": PARTIAL,
     "loggos restore /mnt/backups/orders --table orders --as orders_restored": PARTIAL,
+    "loggos backup take-over": "tests/backups/test_living_original.py runs it beside an original",
     "loggos plan": "a link to another guide; see tests/cli/test_plan.py",
     "loggos topic mirror": "a link to another guide; see tests/client/streams/test_mirror.py",
     "loggos runner": "named without its arguments; see tests/keys/test_tasks.py",

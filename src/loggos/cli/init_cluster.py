@@ -35,6 +35,7 @@ from loggos.local.reconfiguration import update_config
 from loggos.local.relocation import EXIT_MOVED, hold_restart_lock
 from loggos.migration.import_record import pending_identity
 from loggos.node.config import NodeConfig, is_loopback, read
+from loggos.protocols.succession import TAKE_OVER_COMMAND
 
 TOKEN_VARIABLE: Final = "LOGGOS_JOIN_TOKEN"
 
@@ -100,6 +101,8 @@ def init_from_backup(
     start.check(files)
     if restored := already_restored(files, source.backup, is_rehearsal=source.is_rehearsal):
         warn(f"nothing is restored, because this node has already started from backup {restored}")
+        if source.takes_over:
+            warn(f"--take-over has no effect on this node: unless its restore had that flag, run `{TAKE_OVER_COMMAND}`")
         update_config(files, machine, warn, cluster, consensus)
     else:
         with working() as progress:

@@ -55,7 +55,7 @@ class Original(msgspec.Struct, frozen=True, omit_defaults=True):
 
     cluster_ids: tuple[int, ...] = ()
     nodes: tuple[str, ...] = ()  # "host:port" for ZooKeeper clients
-    addresses: tuple[str, ...] = ()  # the IP addresses in its DNS records
+    addresses: tuple[str, ...] = ()  # the IP addresses at which visitors reach it
     proxy_port: int = 0  # for plain HTTP at those addresses
     location: str = ""  # of the store from which the copy was restored
     tail_files: int = 0  # how many files those clusters had shipped to that store by the time of the restore

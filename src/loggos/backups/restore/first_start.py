@@ -43,7 +43,7 @@ def check_first_start(data: Path) -> None:
         if evidence := sign_of_life(msgspec.json.decode(content, type=Original)):
             raise ConfigError(
                 f"{data} holds a restored copy of a cluster that still runs: {evidence}. To test the backup beside it, use "
-                "--rehearsal. To replace it, stop all of its nodes first, or restore again with --take-over"
+                "--rehearsal. To replace it, stop all of its nodes first, or restore into an empty directory with --take-over"
             )
     with suppress(OSError):
         path.unlink()

@@ -101,10 +101,12 @@ def _original_in(registry: StateMachineRegistry, manifests: list[Manifest]) -> O
     ids += [manifest.cluster_id for manifest in manifests]
     ids += [cluster_id for each in earlier for cluster_id in each.cluster_ids]
     nodes = [*(node for manifest in manifests for node in manifest.nodes), *registered_nodes(registry)]
-    addresses = dns_state(settings.of(DNS)).published
+    fleet = cast("FleetTables", registry.machines[FLEET])
+    public = [address for node in fleet.nodes for address in node.offer.public_addresses]
+    addresses = _distinct([*dns_state(settings.of(DNS)).published, *public])
     # The nodes may advertise addresses of a private network, which this machine is not in.
     nodes += [join_address(address, split_address(node)[1]) for node in nodes for address in addresses]
-    proxy = proxy_spec(cast("FleetTables", registry.machines[FLEET]))
+    proxy = proxy_spec(fleet)
     return Original(
         cluster_ids=tuple(filter(None, dict.fromkeys(ids)))[:_KNOWN_MAX],
         nodes=_distinct([*nodes, *(node for each in earlier for node in each.nodes)]),
