@@ -40,7 +40,10 @@ def machine(tmp_path):
 
 
 def start(machine, *words):
-    return Site(machine.start("init", *map(str, words), **PASSPHRASE, **{SPEED_VARIABLE: "3"})["profile"])
+    machine.start("init", *map(str, words), **PASSPHRASE, **{SPEED_VARIABLE: "3"})
+    site = Site(machine.files.directory / "admin.profile")
+    site.await_leader()
+    return site
 
 
 def restore(folder, data, *flags, code=0):

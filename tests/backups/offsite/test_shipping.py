@@ -173,7 +173,8 @@ def test_a_restored_copy_and_its_original_never_mix(machine, tmp_path):
     ] == [b"of the copy"]
 
     # The original returns, and ships as if there were no copy.
-    original = start(former)
+    former.start_again()
+    original.await_leader()
     for position in (257, 258):
         original.archive(segment(position))
     original.await_shipped(segment(258))
