@@ -226,6 +226,8 @@ def test_only_a_redis_that_never_had_data_starts_empty():
     assert choose_point(INSTANCE, Record(), Listing({})) is None
     with pytest.raises(RedisError, match="--start-empty"):
         choose_point(replace(INSTANCE, origin="cluster"), Record(), Listing({}))
+    with pytest.raises(RedisError, match="lacks the state of the last backup"):
+        choose_point(replace(INSTANCE, origin="volume"), Record(), Listing({Piece(CHAIN, 0, 4, 100).key: 4}))
     with pytest.raises(RedisError, match="delete-archive"):
         choose_point(INSTANCE, Record(), Listing(UNFINISHED))
 

@@ -98,3 +98,4 @@ def test_a_redis_takes_over_the_volume_of_a_service_with_its_name(tmp_path):
         fleet.cli("fleet", "stop", "shop", "--remove")
         apply(fleet, tmp_path, SHOP)
         assert redis(fleet, "get", "job") == "queued"
+        wait_for(lambda: shown(fleet)["archive"]["latest_ms"], "the archive, on a cluster without security")

@@ -27,6 +27,7 @@ logger = logging.getLogger("loggos.redis")
 
 INTERVAL_S: Final = 2 * CALM_STEP_S - LATE_S  # between two pieces: every second round of a settled launcher
 WORK_S: Final = 2.0  # how long one chain is written before the other has its turn
+FIRST_COPY_S: Final = 600  # A first copy that takes longer is reported as a failure, and continues.
 FINISH_S: Final = 5.0  # for the last writes of a primary that stops
 _POSTPONED_MS: Final = 3_000  # While the disk is busy, Redis may acknowledge a write this long before it appends it.
 # A backup renews the archive of a Redis above SLACK_BYTES only this long after the last renewal, which suits daily backups.
@@ -62,6 +63,7 @@ class Archiver:
         self._is_due = asyncio.Event()
         self._turn = asyncio.Lock()  # for the use of the writer
         self._due_s = 0.0
+        self._whole_s = 0.0  # when the archive was last whole, or the writer began
         self._aof_bytes = 0
         self._requests: list[_Request] = []
         self._renewal: _Renewal | None = None  # the last one of this term
@@ -128,11 +130,13 @@ class Archiver:
             self._refuse("it is not a primary that has an archive")
             return
         info = replica.info
-        if info.get("loading") != "0":
+        if info.get("loading") != "0" or "aof_current_size" not in info:
             return
         if info["aof_last_write_status"] != "ok":
             raise OSError("Redis cannot append to its file")
         writer = self._writer or ArchiveWriter(self._bucket, volume_path(), epoch, lambda: replica.is_serving)
+        if self._writer is None or writer.complete_ms:
+            self._whole_s = monotonic()
         self._writer = writer
         self._aof_bytes = int(info["aof_current_size"])
         written_ms = replica.info_ms - (0 if info["aof_buffer_length"] == "0" else _POSTPONED_MS)
@@ -148,6 +152,8 @@ class Archiver:
         if writer.has_work or not writer.complete_ms:
             self._due_s = 0.0
         await self._answer(writer)
+        if not writer.complete_ms and monotonic() > self._whole_s + FIRST_COPY_S:
+            raise OSError(f"the first copy of the data has not finished in {FIRST_COPY_S // 60} minutes")
 
     async def _answer(self, writer: ArchiveWriter) -> None:
         """Answer the flushes whose writes are archived."""

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
 
 BEHIND_MS: Final = 120_000  # An archive that lacks older writes is a problem. A report may itself be a minute old.
+FAILING_MS: Final = 30_000  # A shorter failure, as during the restart of a node, is none.
 _REPLICAS_MAX: Final = 3
 
 
@@ -70,7 +71,7 @@ def archive_finding(spec: WorkloadSpec, primary: InstanceState, now_ms: int) -> 
         cause = "When it was started, some node ran a release before 0.25.0, or no node had [files]"
         remedy = f"Run `loggos fleet restart {name}`, once all nodes are upgraded and have [files]"
         return Finding("redis_not_archived", what, cause, remedy)
-    if primary.archive_failure:
+    if primary.archive_failure and primary.archived_ms < now_ms - FAILING_MS:
         return Finding("redis_not_archived", what, f"Writing /{archive_bucket(name)} fails: {primary.archive_failure}", remedy)
     if 0 < primary.archived_ms < now_ms - BEHIND_MS:
         cause = f"/{archive_bucket(name)} lacks the writes of the last {(now_ms - primary.archived_ms) // 60_000} minutes"

@@ -42,6 +42,11 @@ def choose_point(instance: Instance, record: Record, listing: Listing) -> Point 
         # The copy is a stopped replica's whole volume, or else a dump.
         is_newer = point.chain.epoch > record.position.epoch if record.witnessed_ms else point.complete_ms > record.dumped_ms
         return point if is_newer else None
+    if point is None and listing.latest():
+        raise RedisError(
+            f"The archive /{archive_bucket(name)} lacks the state of the last backup. "
+            f"To continue without that state, run `loggos volume rm {name} --start-empty`."
+        )
     if point is None and listing.chains:
         raise RedisError(
             f"The archive /{archive_bucket(name)} has no whole copy to recover from. To start without the data, run "
