@@ -137,15 +137,18 @@ def test_the_data_of_the_release_opens_after_an_upgrade_and_after_a_disaster(tmp
         second = shop.report()
         assert artifacts_of(second) == artifacts_of(first)
         assert shop.reports_in_topic(second) == [first, second], "the copying continues where the release stopped"
+        fleet.cli("fleet", "restart", "shop.jobs")  # It may have started before the feature level rose, without an archive.
         shop.store("upgraded")
+        fleet.call("db.flush", name="shop.jobs")
         shop.await_offsite()
         fleet.cli("backup", "verify", str(store))
     after_later_disaster = restore(store, tmp_path / "after-later-disaster")
 
-    # The second restore replays WAL of both releases. Redis returns to the backup in both.
-    for data, rows in {after_later_disaster: {"saved", "shipped", "upgraded"}, after_disaster: {"saved", "shipped"}}.items():
+    # The second restore replays WAL of both releases. The release has saved Redis only with its backup.
+    words = ["saved", "shipped", "upgraded"]
+    for data, rows, queue in (after_later_disaster, words, words), (after_disaster, words[:2], words[:1]):
         with running_node(ROOT / "src", data, base_port) as fleet:
             shop = Shop(fleet)
-            assert shop.rows() == rows
-            assert shop.queue() == ["saved"]
+            assert shop.rows() == set(rows)
+            assert shop.queue() == queue
             assert artifacts_of(shop.report()) == artifacts_of(first)

@@ -90,8 +90,10 @@ def test_a_node_of_the_release_counts_as_unmeasured_and_understands_the_others(t
             cluster.wait_serving(2)
             wait_for(lambda: not unmeasured_nodes(cluster[2]), "both nodes' resources", poll_s=2)
             check_commands(fleet, new, cluster[2])
-            wait_for(lambda: not problem_kinds(fleet), "no problems", poll_s=2)
+            wait_for(lambda: problem_kinds(fleet) == {"redis_not_archived"}, "only the Redis of the release", poll_s=2)
             assert {name: fleet.ready(name)[0]["pid"] for name in before} == before
+            fleet.cli("fleet", "restart", "shop.queue")
+            wait_for(lambda: not problem_kinds(fleet), "no problems", poll_s=2)
         assert not any("Traceback" in node.output.read_text() for node in cluster.nodes.values())
     finally:
         for node in cluster.nodes.values():

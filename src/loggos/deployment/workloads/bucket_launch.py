@@ -14,7 +14,7 @@ from loggos.deployment.workloads.stored_data import provide_bucket
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.agent.node_ca import trusting
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.rules.buckets import reserved_bucket_problem, s3_servers
+from loggos.fleet.rules.buckets import s3_servers
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.specs.levels import REDIS_ARCHIVE_LEVEL
 from loggos.fleet.state.applications import is_release_command
@@ -46,8 +46,6 @@ class BucketStep:
 
     async def __call__(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Return the launch with the bucket's settings. Raises LoggosError or OSError."""
-        if problem := reserved_bucket_problem(spec.bucket):
-            raise LaunchError(problem)
         write_archive = self._write_archive(spec)
         bucket = managed_of(spec).archive(spec.name) or write_archive or spec.bucket
         if not bucket:

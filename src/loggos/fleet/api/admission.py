@@ -11,7 +11,7 @@ from loggos.fleet.agent.calls import allows, require, require_submit
 from loggos.fleet.api.views import Refusal
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.removal.losses import losses
-from loggos.fleet.rules.buckets import is_preview_bucket, preview_bucket
+from loggos.fleet.rules.buckets import is_preview_bucket, preview_bucket, reserved_bucket_problem
 from loggos.fleet.rules.releases import left_out
 from loggos.fleet.rules.route_owners import site_of
 from loggos.fleet.rules.volumes import is_wanted
@@ -62,6 +62,8 @@ def require_rights(access: AccessControl, call: Call, spec: WorkloadSpec) -> Non
             f"remove it from roles, or ask an administrator for {remedy}",
             403,
         )
+    if problem := reserved_bucket_problem(spec.bucket):
+        raise ApiError(problem, 403)
     if spec.bucket:
         require_bucket(access, call, spec.name, spec.application, spec.bucket)
     if spec.bucket_public:
