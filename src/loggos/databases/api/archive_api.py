@@ -7,6 +7,7 @@ import dataclasses
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from operator import methodcaller
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
@@ -258,7 +259,8 @@ class ArchiveApi:
             raise InputError(f"{name} still needs its archive: run `loggos fleet stop {name}` and `loggos volume rm {name}`")
         # In this order, an interrupted deletion can be repeated.
         await with_znodes(self._agent, lambda znodes: [znodes.delete(kind.znodes(name), recursive=True) for kind in DATABASES])
-        await self._with_files(lambda files: [files.delete_bucket(bucket) for bucket in buckets])
+        for bucket in buckets:
+            await self._with_files(methodcaller("delete_bucket", bucket))
         self._verified.pop(name, None)
         self._agent.access.record_administration(call.principal, "delete archive", call.client, database=name)
 
