@@ -85,7 +85,7 @@ def measure(hosts: str, lines: int, span_us: int, repeats: int) -> Iterator[tupl
                 printed = run("logs", "bench", "--since", since, "--until", until, *words).count(b"\n")
                 times_s.append(time.perf_counter() - began_s)
             yield what, printed, times_s
-    run("stop", "--remove", "bench")
+    run("stop", "--remove", "--yes", "bench")
     while any(directory.exists() for directory in directories):
         time.sleep(0.2)
 

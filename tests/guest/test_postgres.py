@@ -95,8 +95,8 @@ def recover_a_dropped_table(guest):
     run(guest, "loggos db restore notes.db --time TIME --as before --replicas 1", TIME=second)
     run(guest, "loggos db dump notes.before -- --table notes_note > ../notes.sql")
     run(guest, "loggos db psql notes.db -- --single-transaction < ../notes.sql")
-    run(guest, "loggos fleet stop notes.before --remove")
-    for command in ("loggos volume rm notes.before", "loggos db delete-archive notes.before"):
+    removal = "loggos fleet stop notes.before --remove"
+    for command in (removal, "loggos volume rm notes.before", "loggos db delete-archive notes.before"):
         guest.run(f"{AS_ADMIN} {printed(command)} --yes")
     assert "three short words" in page(guest)
 

@@ -80,7 +80,7 @@ user rotate alice --json --output rotated.profile
 secure status --json
 secret set s --file load.csv --json
 secret ls --json
-secret rm s --json
+secret rm s --yes --json
 members token --json
 topic create u --partitions 1
 topic send u --key k --value 1

@@ -49,6 +49,7 @@ from loggos.deployment.workloads.measure_host import MeasureHost
 from loggos.deployment.workloads.removal_api import RemovalApi
 from loggos.deployment.workloads.renewal import TaskRenewal
 from loggos.deployment.workloads.volume_copies import VolumeCopies
+from loggos.deployment.workloads.volume_import import VolumeImport
 from loggos.fleet.agent.account_sweeper import sweep_accounts
 from loggos.fleet.agent.agent import ZOOKEEPER, Agent
 from loggos.fleet.agent.ballast import keep_ballast
@@ -77,7 +78,9 @@ from loggos.fleet.code.toolchains import program_folders
 from loggos.fleet.logs.node_logs import NodeLogs
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.outcomes.api import OutcomeApi
+from loggos.fleet.outcomes.first_readiness import FirstReadiness
 from loggos.fleet.outcomes.replicas import ReplicaInspector
+from loggos.fleet.outcomes.saving import SavingApi
 from loggos.fleet.relay.addresses import Addresses
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.interface import Runner
@@ -191,8 +194,10 @@ class AgentProcess(NodeChild):
         volumes = next(component for component in components if isinstance(component, VolumeApi))
         destroyer = Destroyer(agent, runner, self.code_store, self._certificates, self.node_logs, self.private_directory)
         removals = RemovalApi(agent, destroyer, volumes)
-        inspector = ReplicaInspector(agent, runner, self.create_probe(), self._reconciler.ready_for_s)
-        others += [inspector, OutcomeApi(self._host)]
+        readiness = FirstReadiness(agent, self.private_directory / "ready", self._reconciler.ready_for_s)
+        inspector = ReplicaInspector(agent, runner, self.create_probe(), readiness)
+        others += [inspector, OutcomeApi(self._host), SavingApi(agent, runner, readiness)]
+        others.append(VolumeImport(agent, self.code_store, archive_rights, self.private_directory))
         return [*history, *databases, upgrades, removals, LogShipper(agent, self.node_logs), *others]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:

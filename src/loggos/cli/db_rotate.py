@@ -15,7 +15,7 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.output import OUTAGE_S
-from loggos.cli.fleet.rollout import ChangeOptions
+from loggos.cli.fleet.rollout import ChangeOptions, DiscardOption
 from loggos.client.fleet.api import FleetClient
 from loggos.databases.api.endpoints import DB_ROTATE, DB_ROTATION
 from loggos.fleet.managed.views import RotationView
@@ -36,6 +36,7 @@ def rotate(
     now: Annotated[
         bool, Option("--now", help="Do not wait for tasks with the former credentials, whose requests then fail")
     ] = False,
+    discard_data: DiscardOption = False,
 ) -> None:
     """Change a database's credentials, and restart the services that use it, one replica at a time.
 
@@ -46,7 +47,7 @@ def rotate(
     """
     deadline_s = time.monotonic() + (options.timeout_s or float("inf"))
     with fleet_client(options.cluster) as api:
-        round_number = api.send_through_election(DB_ROTATE(name=name, now=now))
+        round_number = api.send_through_election(DB_ROTATE(name=name, now=now, may_discard=discard_data))
         view = _follow(api, name, round_number, options, deadline_s)
     is_done = _has_ended(view, round_number)
     if options.as_json:

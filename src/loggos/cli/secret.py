@@ -12,15 +12,15 @@ from typing import Annotated, Final
 
 from typer import Argument, Option
 
-from loggos.base.errors import ConfigError, InputError
+from loggos.base.errors import ConfigError
 from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import fleet_client
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
-from loggos.cli.fleet.destroy import inventory_lines, should_ask
+from loggos.cli.fleet.destroy import inventory_lines
 from loggos.cli.fleet.releasing import await_release, require_done
-from loggos.cli.fleet.rollout import ChangeOptions
+from loggos.cli.fleet.rollout import ChangeOptions, DiscardOption
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
 from loggos.cli.tables import show
@@ -55,6 +55,9 @@ _NOT_ENCRYPTED = (
 
 def _read(file: Path | None, bytes_max: int) -> bytes:
     """Return the start of a file or of standard input, which is longer than `bytes_max` if the whole is."""
+    from loggos.fleet.code.secret_files import remember_secret_file
+
+    remember_secret_file(file)
     if file is None:
         return sys.stdin.buffer.read(bytes_max + 1)
     try:
@@ -84,13 +87,15 @@ def set_secret(
     file: Annotated[Path | None, Option(metavar="FILE", help="Read the value from this file [default: standard input]")] = None,
     generate: Annotated[bool, Option("--generate", help="Use 64 random hexadecimal digits")] = False,
     app: AppOption = "",
+    replace: Annotated[bool, Option("--replace", help="Overwrite a generated value, or displace what `uses` supplies")] = False,
+    discard_data: DiscardOption = False,
 ) -> None:
     """Set a secret, and update the services that receive it, one replica at a time.
 
     The value is stored byte for byte, and no command shows it again. On a terminal it is asked for. With --app, it is a
     variable of the application's workloads, and this waits for the release that the change makes.
 
-    Example: loggos secret set DATABASE_URL --app notes
+    Example: loggos secret set STRIPE_KEY --app notes
 
     Example: loggos secret set database --file password.txt
     """
@@ -102,10 +107,11 @@ def set_secret(
     if app:
         if not is_variable(name) or as_variable(value) is None:
             warn(f"a variable cannot have this {'value' if is_variable(name) else 'name'}: read the file $LOGGOS_SECRETS/{name}")
-        _change(options, Changes(app, values={name: value}))
+        _change(options, Changes(app, values={name: value}, may_replace=replace, may_displace=replace, may_discard=discard_data))
         return
     with fleet_client(options.cluster) as api:
-        secret = api.send_through_election(SECRET_SET(name=name, value=value), is_repeatable=False)
+        request = SECRET_SET(name=name, value=value, may_replace=replace, may_displace=replace, may_discard=discard_data)
+        secret = api.send_through_election(request, is_repeatable=False)
     if secret["protection"] == Protection.NONE:
         warn(_NOT_ENCRYPTED)
     if options.as_json:
@@ -120,10 +126,13 @@ def import_secrets(
     options: ChangeOptions,
     file: Annotated[Path, Argument(metavar="FILE", help="A .env file, or - for standard input", allow_dash=True)],
     app: AppOption,
+    replace: Annotated[bool, Option("--replace", help="Overwrite generated values, which may have no other copy")] = False,
+    discard_data: DiscardOption = False,
 ) -> None:
     """Set an application's secrets from a .env file, in one release.
 
-    If a line is wrong, nothing is set. Secrets that the file does not name stay as they are.
+    If a line is wrong, nothing is set. Secrets that the file does not name stay as they are. A variable that a database, a
+    bucket or a volume of the application supplies is left out.
 
     Example: loggos secret import .env --app notes
     """
@@ -137,22 +146,8 @@ def import_secrets(
     read = parse_env_file(raw, source)
     for note in read.notes:
         warn(note)
-    if not is_piped and is_uploaded(file):
-        warn(f"`loggos fleet apply` would upload {file} with the code, unencrypted: move it, or list it in .loggosignore")
     values = {name: value.encode() for name, value in read.values.items()}
-    _change(options, Changes(app, values=values))
-
-
-def is_uploaded(file: Path) -> bool:
-    """Return whether a file is among the code of the nearest fleet.toml above it."""
-    from loggos.fleet.code.folder import list_folder
-
-    file = file.resolve()
-    try:
-        project = next((folder for folder in file.parents if (folder / "fleet.toml").is_file()), None)
-        return project is not None and any(member.source == file for member in list_folder(project))
-    except (InputError, OSError):  # `apply` fails on that too
-        return False
+    _change(options, Changes(app, values=values, may_replace=replace, may_discard=discard_data))
 
 
 def _change(options: ChangeOptions, changes: Changes) -> None:
@@ -163,6 +158,10 @@ def _change(options: ChangeOptions, changes: Changes) -> None:
         result = api.send_through_election(SECRET_CHANGE.request(changes), is_repeatable=False)
         if any(each["protection"] == Protection.NONE for each in result["secrets"]):
             warn(_NOT_ENCRYPTED)
+        for name, supplier in result.get("supplied", {}).items():
+            warn(f"{name} was left out, because it comes from {supplier}, which the secret would displace")
+        for name in result.get("withheld", ()):
+            warn(f"{name} is still withheld where the fleet file supplies it: name it in that workload's `secrets`, and apply")
         for name in result["also_in_env"]:
             warn(f"the secret {name} takes precedence over the value in the fleet file's env: remove that")
         if not options.as_json:
@@ -225,18 +224,20 @@ def ls(app: AppOption = "", cluster: ClusterOption = DEFAULT_CHOICE, as_json: Js
 
 
 @secret_app.command()
-def rm(options: ChangeOptions, name: SecretName, app: AppOption = "", yes: YesOption = False) -> None:
+def rm(
+    options: ChangeOptions, name: SecretName, app: AppOption = "", discard_data: DiscardOption = False, yes: YesOption = False
+) -> None:
     """Remove a secret that no workload lists.
 
-    With --app, this waits for the release that takes the variable away. On a terminal, it asks first.
+    With --app, this waits for the release that takes the variable away. It asks first, and needs --yes without a terminal.
 
     Example: loggos secret rm database
     """
-    if should_ask(yes):
+    if not yes:
         _confirm_removal(options.cluster, prefix_of(app) + name if app else name)
     if app:
-        _change(options, Changes(app, removed=(name,)))
+        _change(options, Changes(app, removed=(name,), may_discard=discard_data))
         return
     with fleet_client(options.cluster) as api:
-        removed = api.send_through_election(SECRET_REMOVE(name=name), is_repeatable=False)
+        removed = api.send_through_election(SECRET_REMOVE(name=name, may_discard=discard_data), is_repeatable=False)
     print(json.dumps(removed) if options.as_json else escape_controls(f"Removed the secret {name}."))

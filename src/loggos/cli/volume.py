@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 from typer import Argument, Option
@@ -16,11 +17,13 @@ from loggos.cli.fleet.destroy import data_of, inventory_lines, should_ask
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
 from loggos.fleet.removal.views import Inventory
-from loggos.fleet.volumes.endpoints import VOLUME_LIST, VOLUME_REMOVE, VOLUME_RESTORE
+from loggos.fleet.volumes.endpoints import VOLUME_IMPORT, VOLUME_LIST, VOLUME_REMOVE, VOLUME_RESTORE
 from loggos.fleet.volumes.views import VolumeView
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
+
+IMPORT_S = 3_600.0  # for a node to copy an archive of several GiB within Loggos files
 
 volume_app = command_group("Manage the volumes in which services keep their data.")
 
@@ -113,9 +116,25 @@ def rm(
         warn(f"node {silent} does not respond: its replicas may still run, and its files stay, until it returns")
 
 
+def _import_folder(api: FleetClient, volumes: Sequence[VolumeView], folder: Path, *, yes: bool) -> None:
+    """Make a folder the copy of a volume, once the user has confirmed the restore."""
+    from loggos.deployment.artifacts.uploads import upload_data
+
+    if len(volumes) != 1:
+        raise ConfigError(f"--from fills one volume, and this names {len(volumes)}: write SERVICE/REPLICA/VOLUME")
+    if not any(folder.iterdir()):
+        raise ConfigError(f"{folder} is empty: name the folder with the data")
+    confirm(f"{folder} replaces all data of {volumes[0].label}, and the cluster's last copy of it.", yes=yes)
+    api.send(VOLUME_IMPORT(id=volumes[0].id, sha256=upload_data(folder, api)), timeout_s=IMPORT_S)
+
+
 @volume_app.command()
 def restore(
     name: TargetArgument = "",
+    folder: Annotated[
+        Path | None,
+        Option("--from", metavar="FOLDER", exists=True, file_okay=False, help="Fill one volume from this folder instead"),
+    ] = None,
     node: NodeOption = None,
     yes: YesOption = False,
     cluster: ClusterOption = DEFAULT_CHOICE,
@@ -130,9 +149,11 @@ def restore(
     _require_selection(name, node)
     with fleet_client(cluster) as api:
         ids = tuple(each.id for each in _selected(api, name, node))
+        if folder is not None:
+            _import_folder(api, _selected(api, name, node), folder, yes=yes)
         copied_ms = api.send_through_election(VOLUME_RESTORE(ids=ids, is_dry_run=True))
         lines = [f"{label} returns to its copy of {text.moment(ms, with_zone=True)}." for label, ms in copied_ms.items()]
-        confirm(*lines, "All later changes will be deleted permanently.", yes=yes)
+        confirm(*lines, "All later changes will be deleted permanently.", yes=yes or folder is not None)
         api.send_through_election(VOLUME_RESTORE(ids=ids))
     if as_json:
         text.print_json({"restored": [{"label": label, "copied_wall_ms": ms} for label, ms in copied_ms.items()]})

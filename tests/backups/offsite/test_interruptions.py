@@ -184,7 +184,7 @@ def copy(run, step):
     run.fleet.cli("db", "restore", DATABASE, "--as", name, "--detach")
     run.interrupt(step, run.freeze_after(PROGRAMS_OF_A_RESTORE[step], name=name))
     assert rows_of(run.fleet, name) == set(run.acknowledged_ms.pop(name))
-    run.fleet.cli("fleet", "stop", name, "--remove")
+    run.fleet.cli("fleet", "stop", name, "--remove", "--yes")
     run.fleet.cli("volume", "rm", name, "--yes")
     wait_for(lambda: run.fleet.cli("db", "delete-archive", name, "--yes", check=False).returncode == 0, poll_s=2)
 

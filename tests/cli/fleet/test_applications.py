@@ -70,8 +70,10 @@ def test_from_the_first_secret_to_the_removal(loggos, tmp_path):
         assert "(release 5 failed, so it stays at release 3)" in said
         assert said.count("ImportError") == said.count("`loggos fleet logs diary.") == 1
 
-    assert loggos("fleet", "stop", "diary", "--remove", "--json").json == {"diary": "removed"}
-    assert "diary" not in loggos("fleet", "apps").out + loggos("secret", "ls").out
+    assert loggos("fleet", "stop", "diary", "--remove", "--yes", "--json").json == {"diary": "removed"}
+    assert "diary" not in loggos("fleet", "apps").out and "diary" in loggos("secret", "ls").out
+    loggos("fleet", "destroy", "diary", "--confirm", "diary")
+    assert "diary" not in loggos("secret", "ls").out
 
 
 @pytest.mark.process
@@ -98,7 +100,7 @@ def test_apply_shows_the_build_and_does_not_wait_for_an_old_workers_job(loggos, 
         assert f"[{first}]" not in loggos("fleet", "revert", "mill").text
     finally:
         (tmp_path / "end").touch()
-        loggos("fleet", "stop", "mill", "--remove")
+        loggos("fleet", "stop", "mill", "--remove", "--yes")
 
 
 @pytest.mark.process
@@ -109,7 +111,7 @@ def test_a_secret_is_a_variable_without_an_application(loggos, fleet):
     fleet.call("secret.set", name="piped", value=b"\xff\0")
     assert fleet.call("fleet.show", name="reader")["spec"]["secrets"] == [{"name": "piped", "version": 2, "variable": "WORD"}]
     assert "is not text" in loggos("fleet", "start", "reader", code=None).text
-    loggos("fleet", "stop", "reader", "--remove")
+    loggos("fleet", "stop", "reader", "--remove", "--yes")
 
 
 @pytest.mark.process
@@ -130,5 +132,5 @@ def test_a_renamed_service_that_fails_its_front_page_does_not_take_the_route(log
         assert "GET / returned 500" in loggos.apply(file.replace("NAME", "bad"), code=1).text
         assert "ZeroDivisionError" in loggos("fleet", "why").text
     finally:
-        loggos("fleet", "stop", "kiosk", "--remove")
-        loggos("fleet", "stop", "proxy", "--remove")
+        loggos("fleet", "stop", "kiosk", "--remove", "--yes")
+        loggos("fleet", "stop", "proxy", "--remove", "--yes")

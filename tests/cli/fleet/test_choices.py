@@ -131,4 +131,4 @@ def close_behind_an_older_proxy(loggos, fleet):
     fleet.ready("proxy", 3)
     assert "The proxy of node 2 " in loggos("fleet", "maintenance", "inn", "on", code=1).text
     assert "maintenance (unconfirmed)" in loggos("fleet", "apps").out
-    loggos("fleet", "stop", "inn", "proxy", "--remove")
+    loggos("fleet", "stop", "inn", "proxy", "--remove", "--yes")

@@ -50,7 +50,7 @@ def test_the_life_of_a_service(loggos, fleet):
     *progress, result = loggos("fleet", "stop", "life").out.splitlines()
     assert result == "life: stopped" and all(line.startswith("life: stopping; ") for line in progress)
     assert "started one" in loggos("fleet", "logs", "life").out
-    assert loggos("fleet", "stop", "life", "--remove").out == "life: removed\n"
+    assert loggos("fleet", "stop", "life", "--remove", "--yes").out == "life: removed\n"
     assert "life" not in [each["name"] for each in loggos("fleet", "ls", "--all", "--json").json["workloads"]]
 
 
@@ -75,7 +75,7 @@ def test_a_revision_that_fails_leaves_the_old_one_serving(loggos, fleet, tmp_pat
     assert cause in loggos("fleet", "why").text
     assert [(task["id"], task["pid"]) for task in fleet.ready(kind)] == [(old["id"], old["pid"])]
     socket.create_connection(("127.0.0.1", int(old["address"].rpartition(":")[2])), DEADLINE_S).close()
-    loggos("fleet", "stop", "--remove", kind)
+    loggos("fleet", "stop", "--remove", "--yes", kind)
 
 
 def test_a_file_with_an_impossible_resource_names_its_line_and_changes_nothing(loggos):
@@ -93,7 +93,7 @@ def test_a_timeout_says_what_is_pending_and_a_failed_task_shows_its_last_lines(l
     assert loggos("fleet", "logs", "migrate").err == "no table\\x1b[2J"
     result = loggos.apply('[service.typo]\ncommand = "no-such-program"', code=1)
     assert "was not found" in result.text and result.out.count("| ") == 1
-    loggos("fleet", "stop", "--remove", "waiting", "migrate", "typo")
+    loggos("fleet", "stop", "--remove", "--yes", "waiting", "migrate", "typo")
 
 
 def test_a_schedule_can_be_run_now(loggos):
@@ -101,7 +101,7 @@ def test_a_schedule_can_be_run_now(loggos):
     assert "Its next run is at" in loggos("fleet", "why", "yearly").out
     assert loggos("fleet", "start", "yearly", code=5).out == "counted\n"
     assert [run["exit_code"] for run in loggos("fleet", "show", "yearly", "--json").json["runs"]] == [5]
-    loggos("fleet", "stop", "--remove", "yearly")
+    loggos("fleet", "stop", "--remove", "--yes", "yearly")
 
 
 @pytest.mark.full

@@ -106,6 +106,6 @@ def test_apply_replaces_another_project_only_when_asked(fleet, loggos, tmp_path,
     assert refused.code and "belongs to another project, shop" in refused.text
     assert "revision 2" in loggos("fleet", "apply", str(blog), "--replace").text
     assert "another project, blog" in loggos("fleet", "apply", str(shop), code=None).text
-    loggos("fleet", "stop", name, "--remove")
+    loggos("fleet", "stop", name, "--remove", "--yes")
     loggos("fleet", "apply", str(shop))
-    loggos("fleet", "stop", name, "--remove")
+    loggos("fleet", "stop", name, "--remove", "--yes")

@@ -83,7 +83,7 @@ def test_a_signal_stops_the_task(fleet, number):
 def test_constraints_reach_the_scheduler(loggos):
     name = loggos("run", "--detach", "--constraint", "zone = moon", "--", "true").out.strip()
     assert "`constraints`" in wait_for(lambda: "zone = moon" in (said := loggos("fleet", "why", name).text) and said)
-    loggos("fleet", "stop", "--remove", name)
+    loggos("fleet", "stop", "--remove", "--yes", name)
 
 
 def test_queues_gangs_and_priorities_reach_the_scheduler(loggos, fleet):

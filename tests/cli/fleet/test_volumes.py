@@ -26,7 +26,7 @@ def directory_of(fleet, name):
 
 
 def discard(loggos, name):
-    loggos("fleet", "stop", name, "--remove")
+    loggos("fleet", "stop", name, "--remove", "--yes")
     loggos("volume", "rm", name, "--yes")
     wait_for(lambda: "No volumes" in loggos("volume", "ls", name).out, "the end of the row")
 
@@ -36,7 +36,7 @@ def test_a_volume_keeps_its_data_until_it_is_deleted(loggos, fleet, tmp_path):
     loggos.apply(COUNTER.format(name="diary", word="b"))
     wait_for_words(loggos, "diary", "ab")
     assert "would start empty" in loggos.apply(COUNTER.format(name="diary", word="b").replace("data =", "dta ="), code=2).text
-    loggos("fleet", "stop", "diary", "--remove")
+    loggos("fleet", "stop", "diary", "--remove", "--yes")
     assert "diary/0/data" in loggos("volume", "ls").out
     (volume,) = loggos("volume", "ls", "diary/0", "--json").json["volumes"]
     assert (volume["state"], volume["size_bytes"]) == ("detached", 8 << 20) and volume["used_bytes"] > 0

@@ -124,7 +124,7 @@ def test_a_bad_change_is_reverted(fleet, folder, line, reason):
 @pytest.mark.full
 def test_data_and_passwords_outlive_the_application(fleet, folder):
     born = query(url_of(fleet), "TABLE born")
-    fleet.cli("fleet", "stop", "shop", "--remove")
+    fleet.cli("fleet", "stop", "shop", "--remove", "--yes")
     wait_for(lambda: "shop" not in fleet.cli("fleet", "apps").stdout)
     apply(fleet, folder, FIRST)
     assert query(url_of(fleet), "TABLE born") == born

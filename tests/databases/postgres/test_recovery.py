@@ -209,7 +209,7 @@ def test_a_backup_is_incomplete_until_a_base_backup_follows_a_gap(tmp_path):
         assert "may fail" in fleet.call("db.plan_restore", name="db", copy="copy", time_ms=int(time.time() * 1000))["warning"]
         failure = refusal(fleet, "db", "restore", "db", "--as", "failed", "--time", primary.now())
         assert "`loggos fleet stop failed --remove`" in failure
-        fleet.cli("fleet", "stop", "failed", "--remove")
+        fleet.cli("fleet", "stop", "failed", "--remove", "--yes")
         assert "archive has a gap" in " ".join(fleet.cli("backup", "ls", str(tmp_path / "backups")).stderr.split())
         restored = loggos(
             "restore", str(tmp_path / "backups"), "--without-secrets", "--rehearsal", f"--data={tmp_path / 'restored'}"

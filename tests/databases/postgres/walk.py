@@ -197,7 +197,7 @@ class Walk:
         self.fleet.cli("db", "restore", NAME, "--as", "copy", "--replicas", "1")
         rows = self.fleet.cli("db", "psql", "shop.copy", "--", "-Atc", "SELECT id FROM commits").stdout
         assert not acknowledged - set(map(int, rows.split()))
-        self.fleet.cli("fleet", "stop", "shop.copy", "--remove")
+        self.fleet.cli("fleet", "stop", "shop.copy", "--remove", "--yes")
         self.fleet.cli("volume", "rm", "shop.copy", "--yes")
         self.fleet.cli("db", "delete-archive", "shop.copy", "--yes")
 

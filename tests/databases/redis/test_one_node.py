@@ -95,7 +95,7 @@ def test_a_redis_takes_over_the_volume_of_a_service_with_its_name(tmp_path):
         apply(fleet, tmp_path, SHOP.partition("[redis.")[0] + PLAIN_SERVICE)
         fleet.cli("fleet", "exec", "shop.web", "--", "sh", "-c", "redis-cli -e -p $JOBS_PORT set job queued")
         assert "remove it first" in apply(fleet, tmp_path, SHOP, check=False).stderr
-        fleet.cli("fleet", "stop", "shop", "--remove")
+        fleet.cli("fleet", "stop", "shop", "--remove", "--yes")
         apply(fleet, tmp_path, SHOP)
         assert redis(fleet, "get", "job") == "queued"
         wait_for(lambda: shown(fleet)["archive"]["latest_ms"], "the archive, on a cluster without security")

@@ -193,7 +193,7 @@ def test_erased_logs_are_on_no_disk_and_the_topic_follows_its_application(live, 
     kafka_admin.alter(as_node, name, 0, {"retention.ms": "-1"}, ())
     others = {key: SETTINGS[key] for key in (SCHEMA, "retention.bytes", "segment.bytes")}  # The sizes depend on the disk.
     wait_for(lambda: kafka_admin.topic(as_node, name)["settings"] | others == SETTINGS, "the settings")
-    live.cli("fleet", "stop", "private", "--remove")
+    live.cli("fleet", "stop", "private", "--remove", "--yes")
     wait_for(lambda: name not in topics(live), "the topic's deletion")
 
 

@@ -159,7 +159,7 @@ def test_a_build_outlasts_its_agent_and_is_repeated_only_on_request(tmp_path: Pa
 
         (cache,) = tmp_path.rglob("applications/shop")
         assert (cache / "build/xdg/kept").exists()
-        fleet.cli("fleet", "stop", "shop", "--remove")
+        fleet.cli("fleet", "stop", "shop", "--remove", "--yes")
         wait_for(lambda: not cache.exists(), "the removal of the cache")
 
 

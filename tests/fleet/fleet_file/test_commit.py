@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from loggos.fleet.fleet_file.commit import commit_of, lacks_commit
+from loggos.fleet.fleet_file.commit import Ancestry, ancestry_of, commit_of
 from loggos.fleet.fleet_file.reader import read_fleet_file
 
 FILE = '[application]\nname = "shop"\n[service.web]\ncommand = "serve"\n'
@@ -65,12 +65,15 @@ def test_a_checkout_lacks_the_commits_of_other_branches_and_clones(project, tmp_
     git(project, "commit", "--allow-empty", "-m", "A colleague's")
     later = git(project, "rev-parse", "HEAD")
     file = read_fleet_file(project)
-    assert not lacks_commit(file, first) and not lacks_commit(file, later)
+    assert ancestry_of(file, first) is ancestry_of(file, later) is Ancestry.PRESENT
 
     shallow = tmp_path_factory.mktemp("shallow")
     git(shallow, "clone", "--depth=1", project.parent.as_uri(), ".")
-    assert not lacks_commit(read_fleet_file(shallow / project.name), first)
+    assert ancestry_of(read_fleet_file(shallow / project.name), first) is Ancestry.SHALLOW
+    assert ancestry_of(read_fleet_file(shallow / project.name), later) is Ancestry.PRESENT
+    git(shallow, "fetch", "--unshallow")
+    assert ancestry_of(read_fleet_file(shallow / project.name), first) is Ancestry.PRESENT
 
     git(project, "checkout", "-b", "behind", first)
-    assert lacks_commit(file, later) and lacks_commit(file, "1" * 40)
-    assert not lacks_commit(file, "--all")
+    assert ancestry_of(file, later) is ancestry_of(file, "1" * 40) is Ancestry.ABSENT
+    assert ancestry_of(file, "--all") is Ancestry.UNREADABLE

@@ -63,8 +63,8 @@ def test_logs_have_times_a_past_and_an_end(fleet, capsys, tmp_path):
     wait_for(lambda: not found("till", "-n", "1"), "the deletion of all lines")
 
     apply("fourth", "last")
-    loggos("fleet", "stop", "--remove", "till")
+    loggos("fleet", "stop", "--remove", "--yes", "till")
     wait_for(lambda: loggos("fleet", "logs", "till", code=None).code, "the removal")
     apply("fifth")
     assert not found("till", "--grep", "fourth")
-    loggos("fleet", "stop", "--remove", "till")
+    loggos("fleet", "stop", "--remove", "--yes", "till")

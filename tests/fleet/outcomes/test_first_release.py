@@ -59,10 +59,10 @@ class Project:
         self.folder = write_files(folder, {"site_.py": SITE})
         self.name = name
 
-    def apply(self, settings, trial="100ms", code=0):
+    def apply(self, settings, trial="100ms", code=0, options=()):
         text = FILE.format(name=self.name, python=sys.executable, trial=trial) + settings
         (self.folder / "fleet.toml").write_text(text)
-        done = self.fleet.cli("fleet", "apply", cwd=self.folder, check=False)
+        done = self.fleet.cli("fleet", "apply", *options, cwd=self.folder, check=False)
         assert done.returncode == code, done
         return " ".join(f"{done.stdout} {done.stderr}".split())
 
@@ -92,7 +92,7 @@ def test_the_front_page_is_requested_with_the_host_of_the_printed_url(fleet, tmp
 def test_data_outside_a_volume_is_reported_and_the_remedy_keeps_it(fleet, tmp_path):
     project = Project(fleet, tmp_path, "forgetful")
     said = project.apply('env = { TITLE = "a", DATABASE = "notes.db" }')
-    assert "an SQLite database notes.db outside a volume, so each release or restart loses its data" in " ".join(said.split())
+    assert "an SQLite database notes.db outside a volume, so its data ends with the replica" in " ".join(said.split())
     assert "photo.jpg" not in project.why()
     project.visit("/upload").raise_for_status()
     assert "It has written photo.jpg outside a volume" in project.why()
@@ -102,8 +102,8 @@ def test_data_outside_a_volume_is_reported_and_the_remedy_keeps_it(fleet, tmp_pa
     said = kept.apply(f'volumes = ["data"]\n{variables}')
     kept.visit("/upload").raise_for_status()
     assert "outside a volume" not in said + kept.why() and "stays as it is" not in said
-    for each in project, kept:
-        fleet.cli("fleet", "restart", each.name)
+    fleet.cli("fleet", "restart", project.name, "--discard-data")
+    fleet.cli("fleet", "restart", kept.name)
     assert (project.visit("/").text, kept.visit("/").text) == ("a", "photo")
 
 
@@ -133,7 +133,7 @@ def test_a_worker_that_crashes_after_its_trial_is_reported(fleet, tmp_path):
     fleet.cli("fleet", "stop", "crashing")
 
 
-def test_a_checkout_that_lacks_the_running_commit_is_warned(fleet, tmp_path):
+def test_a_checkout_that_lacks_the_running_commit_is_refused(fleet, tmp_path, tmp_path_factory):
     project = Project(fleet, tmp_path, "stale")
     git(tmp_path, "init")
     git(tmp_path, "add", ".")
@@ -142,7 +142,20 @@ def test_a_checkout_that_lacks_the_running_commit_is_warned(fleet, tmp_path):
     git(tmp_path, "commit", "--allow-empty", "-m", "Fix the checkout")
     assert "history" not in project.apply('env.TITLE = "a"')
     git(tmp_path, "reset", "--hard", "HEAD~")
-    assert 'by Zoë, "Fix the checkout", which is not in the history' in project.apply('env.TITLE = "a"')
+    for options in (), ("--yes",):
+        refusal = project.apply('env.TITLE = "b"', code=1, options=options)
+        assert 'by Zoë, "Fix the checkout", which is not in the history' in refusal and "--allow-stale" in refusal
+    assert project.visit("/").text == "a"
+    project.apply('env.TITLE = "b"', options=("--allow-stale",))
+    assert project.visit("/").text == "b"
+
+    git(tmp_path, "commit", "--allow-empty", "-m", "Later")
+    shallow = tmp_path_factory.mktemp("shallow")
+    git(shallow, "clone", "--depth=1", tmp_path.as_uri(), ".")
+    clone = Project(fleet, shallow, "stale")
+    assert "git fetch --unshallow" in clone.apply('env.TITLE = "b"', code=1, options=("--replace",))
+    git(shallow, "fetch", "--unshallow")
+    clone.apply('env.TITLE = "b"')
 
 
 @needs_postgres

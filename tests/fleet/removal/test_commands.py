@@ -127,15 +127,15 @@ def test_a_deployer_deletes_nothing_and_one_command_deletes_everything(secured, 
     assert "LATER" in ci("secret ls --app shop")
     for command in (
         "fleet stop shop",
-        "fleet stop shop --remove",
-        "fleet stop shop.db --remove",
+        "fleet stop shop --remove --yes",
+        "fleet stop shop.db --remove --yes",
         "fleet scale shop.web 0",
         "fleet destroy shop --confirm shop",
         "fleet apply --replace",
         "volume rm shop --start-empty --yes",
         "db delete-archive shop.db --yes",
-        "secret rm KEY --app shop",
-        "secret rm shop.KEY",
+        "secret rm KEY --app shop --yes",
+        "secret rm shop.KEY --yes",
         "secret set KEY --app shop --generate",
         "secret set shop.KEY --generate",
     ):
@@ -158,7 +158,7 @@ def test_a_deployer_deletes_nothing_and_one_command_deletes_everything(secured, 
 
     code, shown = on_terminal(secured, "fleet stop shop --remove", "y")
     goes, stays = shown.split("This stays:")
-    assert code == 0 and "secret shop.KEY" in goes and "database shop.db" in goes
+    assert code == 0 and "secret shop.KEY" in stays and "database shop.db" in goes
     assert all(each in stays for each in ("volume shop.web/0/media", "archive /postgres.shop.db", "/shop-uploads (2", "user:ci"))
     code, shown = on_terminal(secured, "fleet destroy shop", "shop")
     assert code == 0 and "shop: removed" in shown and "bucket /shop-uploads" in shown.split("This stays:")[0]
@@ -213,7 +213,7 @@ def test_only_an_application_s_own_bucket_and_certificate_go(secured):
     secured.apply(web("gone.a", bucket="was"), web("gone.b", bucket="moved"))
     secured.ready("gone.b")
     secured.ready("gone.a")
-    secured.cli("fleet", "stop", "gone", "--remove")
+    secured.cli("fleet", "stop", "gone", "--remove", "--yes")
     secured.cli("fs", "mv", "/moved", "/saved")
     assert "bucket" not in [each["kind"] for each in secured.call("app.inventory", name="gone.", is_destroyed=True)["goes"]]
     for host in "wiki.example.org", "wiki2.example.org":

@@ -46,5 +46,5 @@ def test_sessions_have_their_application_s_account_which_is_removed_with_it(tmp_
             assert fleet("exec", "blog", "--", "sh", "-c", f"cat {path} || id -un") == b"loggos-app-blog\n"
         with shell, running_node(tmp_path, config):  # the session outlasts a restart of its node
             assert shell.communicate(b"cat file && id -un\n", 90)[0] == b"loggos-app-shop\n"
-            fleet("stop", "--remove", "shop")
+            fleet("stop", "--remove", "--yes", "shop")
             wait_for(lambda: sorted(os.listdir(runner.layout.accounts)) == ["app-blog", "proxy", "tasks"], "the removal")

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from loggos.fleet.runner.written_files import NAMED_MAX, Writer, WrittenFiles
+from loggos.fleet.runner.written_files import NAMED_MAX, Writer, WrittenFiles, read_written
 from tests.waiting import wait_for
 
 BUILT_NS, STARTED_NS, LOADING_NS, READY_NS, SERVING_NS = (seconds * 10**9 for seconds in range(1, 6))
@@ -40,6 +40,9 @@ def test_a_file_counts_once_the_task_is_ready_and_a_database_from_its_start(tmp_
     [
         "work/__pycache__/a.pyc",
         "work/.cache/a",
+        "work/.next/server/app/index.html",
+        "work/nohup.out",
+        "work/site.log.1.gz",
         "work/logs/a",
         "work/app.log.1",
         "work/a.pid",
@@ -75,3 +78,25 @@ def test_an_open_database_elsewhere_counts_unless_it_is_on_a_volume(tmp_path):
     with path.open("rb") as file, subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=[file.fileno()]):
         assert found(tmp_path / "home", os.getpid())["databases"] == [str(path)]
         assert found(tmp_path / "home", os.getpid(), [str(path.parent)])["databases"] == []
+
+
+def test_disposable_files_do_not_count_and_hide_no_others(tmp_path):
+    for number in range(NAMED_MAX + 1):
+        write(tmp_path / f"work/scratch/{number}", SERVING_NS)
+    write(tmp_path / "work/index.db", SERVING_NS, is_database=True)
+    write(tmp_path / "work/scratchpad/cachet.png", SERVING_NS)
+    writer = Writer(tmp_path, 2**22 + 1, (), STARTED_NS, READY_NS, ("scratch", "*.db"))
+    searches = WrittenFiles()
+    assert wait_for(lambda: searches.advance(1, writer), "the search") == {"databases": [], "files": ["scratchpad/cachet.png"]}
+
+
+def test_only_files_inside_the_task_can_be_read(tmp_path):
+    write(tmp_path / "task/work/media/photo", SERVING_NS)
+    write(tmp_path / "other/key", SERVING_NS)
+    (tmp_path / "task/work/folder").symlink_to(tmp_path / "other")
+    (tmp_path / "task/work/file").symlink_to(tmp_path / "other/key")
+    read = lambda path: read_written(tmp_path / "task", 2**22 + 1, path, 1, 2)
+    assert (read("media/photo"), read("media/missing"), read(str(tmp_path / "other/key"))) == (b"at", None, None)
+    for path in "folder/key", "file", "../../other/key", "media":
+        with pytest.raises(OSError):
+            read(path)

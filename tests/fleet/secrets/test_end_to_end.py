@@ -92,7 +92,7 @@ def test_a_secret_is_a_private_file_and_changing_it_updates_its_service(fleet, t
     wait_for(lambda: (tmp_path / "seen").read_text() == "400 first\n400 second\n", "the update")
     listing = fleet.call("secret.list")["secrets"]
     assert [(each["version"], each["workloads"]) for each in listing if each["name"] == "mail"] == [(2, ["mailer"])]
-    assert "mailer receives the secret" in fleet.cli("secret", "rm", "mail", check=False).stderr
+    assert "mailer receives the secret" in fleet.cli("secret", "rm", "mail", "--yes", check=False).stderr
     fleet.stop("mailer")
     fleet.call("secret.remove", name="mail")
 

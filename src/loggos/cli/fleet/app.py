@@ -14,6 +14,7 @@ from loggos.cli.fleet.local import local
 from loggos.cli.fleet.logs import logs
 from loggos.cli.fleet.restart import restart
 from loggos.cli.fleet.revert import revert
+from loggos.cli.fleet.save import save
 from loggos.cli.fleet.session import exec_command
 from loggos.cli.fleet.start import maintenance, start
 from loggos.cli.fleet.usage import history
@@ -30,7 +31,7 @@ def fleet() -> None:
 
 for command in (init, local, apply, scale, revert, restart, start, stop, maintenance, destroy):
     fleet_app.command(rich_help_panel="Change")(command)
-for change in (promote, expire):
+for change in (promote, expire, save):
     fleet_app.command(rich_help_panel="Change")(change)
 fleet_app.command("exec", rich_help_panel="Change")(exec_command)
 for view in (apps, releases, ls, show, why, logs, history, certificates):

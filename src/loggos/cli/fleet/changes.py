@@ -15,12 +15,12 @@ from loggos.cli.fleet import text
 from loggos.cli.fleet.addresses import show_routes, site_url
 from loggos.cli.fleet.applications import find_application
 from loggos.cli.fleet.certificates import show_certificates
-from loggos.cli.fleet.destroy import confirm_removal, should_ask
+from loggos.cli.fleet.destroy import confirm_removal
 from loggos.cli.fleet.operator_choices import applied_lines, release_settings, with_database_replicas
 from loggos.cli.fleet.outcomes import print_outcomes, with_outcomes
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.releasing import await_release, await_removal, require_done
-from loggos.cli.fleet.rollout import ChangeOptions, Progress, await_rollout, explain, require_success, watch
+from loggos.cli.fleet.rollout import ChangeOptions, DiscardOption, Progress, await_rollout, explain, require_success, watch
 from loggos.cli.fleet.run import call_apply
 from loggos.cli.fleet.stale_checkout import check_history, running_release
 from loggos.cli.fleet.variants import EnvOption, ExpiresOption, HostOption, PreviewOption, read_chosen, without_shared_tables
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from loggos.fleet.state.applications import Environment
 
 # The arguments of `fleet.apply` that an older agent may reject: those that a release can do without, and what the others are for.
-_DISPENSABLE: Final = ("project", "may_replace", "commit", "keeps", "default_replicas", "is_separated")
+_DISPENSABLE: Final = ("project", "may_replace", "may_discard", "commit", "keeps", "default_replicas", "is_separated")
 _INDISPENSABLE: Final = {"environment": "environments", "pages": "pages of applications"}
 
 
@@ -67,7 +67,9 @@ def apply(
     preview: PreviewOption = None,
     host: HostOption = None,
     expires: ExpiresOption = None,
-    yes: YesOption = False,
+    discard_data: DiscardOption = False,
+    allow_stale: Annotated[bool, Option("--allow-stale", help="Apply a checkout that lacks the running commit")] = False,
+    yes: Annotated[bool, Option("--yes", help="Ask nothing: refuse a checkout that lacks the running commit")] = False,
 ) -> None:
     """Deploy the services, tasks and queues of a fleet file.
 
@@ -86,12 +88,12 @@ def apply(
 
     read = read_chosen(file, env, preview, host, expires)
     read = without_shared_tables(read, options.as_json) if read.environment else read
-    claim = Submit(project=project_of(read), may_replace=replace)
+    claim = Submit(project=project_of(read), may_replace=replace, may_discard=discard_data)
     with fleet_client(options.cluster) as api:
         _submit(api, read, _without_uploads(read), claim, is_dry_run=True)  # A refusal should come before the upload.
         running = running_release(api, read.application) if read.application else None
         if running is not None:
-            check_history(read, running, may_ask=not (yes or dry_run))
+            check_history(read, running, is_allowed=allow_stale or dry_run, may_ask=not yes)
         report = (lambda line: None) if options.as_json else (lambda line: print(text.fitted(line), flush=True))
         is_first = bool(read.application) and running is None
         specs = upload_sources(
@@ -172,7 +174,8 @@ def _warn_of_hidden_variables(api: FleetClient, file: FleetFile) -> None:
     hidden: dict[str, str] = {}
     for spec in file.specs:
         if spec.inherits_secrets:
-            hidden |= {name: spec.name for name, _ in spec.environment if scoped(file.application, name) in stored}
+            plain = (name for name, value in spec.environment if "${" not in value)  # The cluster judges the others.
+            hidden |= {name: spec.name for name in plain if scoped(file.application, name) in stored}
     for name, workload in hidden.items():
         warn(f"{file.locate(workload, 'env')}: the secret {name} takes precedence over this value in env: remove one of them")
 
@@ -201,6 +204,7 @@ def _submit(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec], cl
         is_dry_run=is_dry_run,
         project=claim.project,
         may_replace=claim.may_replace,
+        may_discard=claim.may_discard,
         commit=claim.commit,
         environment=file.environment,
         is_separated=file.environment is not None,
@@ -324,6 +328,7 @@ def scale(
     options: ChangeOptions,
     name: WorkloadArgument,
     replicas: Annotated[int, Argument(metavar="REPLICAS", min=0, help="How many should run")],
+    discard_data: DiscardOption = False,
 ) -> None:
     """Set a service's number of replicas.
 
@@ -333,7 +338,7 @@ def scale(
     Example: loggos fleet scale api 5
     """
     with fleet_client(options.cluster) as api:
-        result = api.send_through_election(FLEET_SCALE(name=name, replicas=replicas))
+        result = api.send_through_election(FLEET_SCALE(name=name, replicas=replicas, may_discard=discard_data))
         if result["autoscales"]:
             warn(f"{name} scales by itself, so this may not last: change min or max in its autoscale")
         if not options.as_json:
@@ -361,19 +366,20 @@ def stop(
     options: ChangeOptions,
     names: Annotated[list[str], Argument(metavar="NAME", help="Applications, services or tasks")],
     remove: Annotated[bool, Option("--remove", help="Also forget their revisions, history and logs")] = False,
+    discard_data: DiscardOption = False,
     yes: YesOption = False,
 ) -> None:
     """Stop applications, services, tasks and schedules.
 
     Replicas finish their requests first. `loggos fleet start` starts an application or one of its workloads again, and
-    `loggos fleet apply` any other workload. --remove deletes an application's secrets too.
-    Volumes stay until `loggos volume rm` or `loggos fleet destroy` deletes them. On a terminal, --remove asks first.
+    `loggos fleet apply` any other workload. --remove asks first, and needs --yes without a terminal. An application's volumes
+    and secrets stay until `loggos fleet destroy` deletes them.
 
     Example: loggos fleet stop api worker
     """
     names = list(dict.fromkeys(names))
     with fleet_client(options.cluster) as api:
-        members = _request_stop(api, names, is_removed=remove, asks=remove and should_ask(yes))
+        members = _request_stop(api, names, is_removed=remove, asks=remove and not yes, may_discard=discard_data)
         watched = [] if options.detach else [workload for name in names for workload in members[name]]
         is_done: Callable[[Status], bool] = lambda status: not remove and status.state != "stopping"
         progress = None if options.as_json else Progress(only_state="stopping")
@@ -392,7 +398,9 @@ def stop(
             _fail_with_causes(api, status, f"{status.name} is still stopping after --timeout", options.as_json)
 
 
-def _request_stop(api: FleetClient, names: Sequence[str], *, is_removed: bool, asks: bool = False) -> dict[str, list[str]]:
+def _request_stop(
+    api: FleetClient, names: Sequence[str], *, is_removed: bool, asks: bool = False, may_discard: bool = False
+) -> dict[str, list[str]]:
     """Ask the cluster to stop applications and workloads, and return the workloads that each name stands for."""
     applications = {name: find_application(api, name, awaits_leader=True) for name in names}
     for name, application in applications.items():
@@ -403,9 +411,9 @@ def _request_stop(api: FleetClient, names: Sequence[str], *, is_removed: bool, a
     for name, application in applications.items():
         try:
             if application is None:
-                api.send_through_election(FLEET_STOP(name=name, is_removed=is_removed))
+                api.send_through_election(FLEET_STOP(name=name, is_removed=is_removed, may_discard=may_discard))
             else:
-                api.send_through_election(APP_STOP(application=application.name, is_removed=is_removed))
+                api.send_through_election(APP_STOP(application=application.name, is_removed=is_removed, may_discard=may_discard))
         except AdminError as error:
             if error.code is not ErrorCode.NOT_FOUND:  # An attempt whose response was lost may have removed it.
                 raise

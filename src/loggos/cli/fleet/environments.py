@@ -18,7 +18,7 @@ from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.changes import release_file
 from loggos.cli.fleet.destroy import destroy
-from loggos.cli.fleet.rollout import ChangeOptions
+from loggos.cli.fleet.rollout import ChangeOptions, DiscardOption
 from loggos.cli.fleet.variants import read_chosen, without_shared_tables
 from loggos.fleet.api.endpoints.applications import (
     APP_LIST,
@@ -39,6 +39,7 @@ def promote(
     release: Annotated[int | None, Option(metavar="N", min=1, help="The release [default: the last one that was done]")] = None,
     dry_run: Annotated[bool, Option("--dry-run", help="Show the old and new values, and whether they fit")] = False,
     replace: Annotated[bool, Option("--replace", help="Take over another project's names; start renamed volumes empty")] = False,
+    discard_data: DiscardOption = False,
 ) -> None:
     """Release the very code, packages and images that an environment has run.
 
@@ -67,7 +68,8 @@ def promote(
         if not options.as_json:
             commit = f" ({promoted.commit.short} {promoted.commit.subject})" if promoted.commit else ""
             print(text.wrapped(f"Promoting release {number} of {name}{commit} to {target.application}"))
-        release_file(api, target, specs, Submit(promoted=(name, number), may_replace=replace), options, is_dry_run=dry_run)
+        claim = Submit(promoted=(name, number), may_replace=replace, may_discard=discard_data)
+        release_file(api, target, specs, claim, options, is_dry_run=dry_run)
 
 
 def expire(

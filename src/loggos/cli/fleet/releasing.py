@@ -73,7 +73,7 @@ def await_release(
 
 
 def await_removal(api: FleetClient, name: str) -> None:
-    """Wait until an application whose workloads are gone has been dropped, with its secrets. Raises CommandError."""
+    """Wait until an application whose workloads are gone has been dropped. Raises CommandError."""
     deadline_s = time.monotonic() + OUTAGE_S
     try:
         while application_details(api, name, retry_s=OUTAGE_S).application.state == "removing":

@@ -13,7 +13,7 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.fleet import text
 from loggos.cli.fleet.output import OUTAGE_S
-from loggos.cli.fleet.rollout import ChangeOptions, Progress, explain
+from loggos.cli.fleet.rollout import ChangeOptions, DiscardOption, Progress, explain
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.endpoints.workloads import (
     FLEET_RESTART,
@@ -26,7 +26,11 @@ _REPLACED: Final = ("stopping", "ended")  # An old worker may take long to finis
 FAILED_STARTS_MAX: Final = 3  # of the successors, after which the command stops waiting
 
 
-def restart(options: ChangeOptions, name: Annotated[str, Argument(metavar="NAME", help="A service or an application")]) -> None:
+def restart(
+    options: ChangeOptions,
+    name: Annotated[str, Argument(metavar="NAME", help="A service or an application")],
+    discard_data: DiscardOption = False,
+) -> None:
     """Replace the replicas of a service or an application, one at a time.
 
     This makes no revision or release, and runs no release command.
@@ -34,7 +38,7 @@ def restart(options: ChangeOptions, name: Annotated[str, Argument(metavar="NAME"
     Example: loggos fleet restart notes.web
     """
     with fleet_client(options.cluster) as api:
-        replaced = api.send_through_election(FLEET_RESTART(target=name))
+        replaced = api.send_through_election(FLEET_RESTART(target=name, may_discard=discard_data))
         for service, tasks in () if options.as_json else replaced.items():
             print(f"{service}: restarting {text.counted(len(tasks), 'replica')}", flush=True)
         progress = None if options.as_json else Progress()

@@ -15,7 +15,7 @@ from loggos.cli.fleet import text
 from loggos.cli.fleet.applications import AnyName, find_application
 from loggos.cli.fleet.changes import finish, finish_release
 from loggos.cli.fleet.output import OUTAGE_S
-from loggos.cli.fleet.rollout import ChangeOptions
+from loggos.cli.fleet.rollout import ChangeOptions, DiscardOption
 from loggos.client.admin_api import AdminError
 from loggos.fleet.api.endpoints.applications import APP_REVERT
 from loggos.fleet.api.endpoints.reverts import RevertOptions, chosen_access, describe_kept
@@ -38,6 +38,7 @@ def revert(
     old_secrets: Annotated[bool, Option("--old-secrets", help="Also return to the earlier values of the secrets")] = False,
     old_access: Annotated[bool, Option("--old-access", help="Also return to the earlier password, routes and roles")] = False,
     current_access: Annotated[bool, Option("--current-access", help="Keep those even if the code may need others")] = False,
+    discard_data: DiscardOption = False,
 ) -> None:
     """Roll back to an earlier revision, or an application to an earlier release.
 
@@ -49,14 +50,18 @@ def revert(
     access = chosen_access(old=old_access, current=current_access)
     with fleet_client(options.cluster) as api:
         if application := find_application(api, name, awaits_leader=True):
-            request = APP_REVERT(application=application.name, release=revision, old_secrets=old_secrets, access=access)
+            request = APP_REVERT(
+                application=application.name, release=revision, old_secrets=old_secrets, access=access, may_discard=discard_data
+            )
             made = _send(api, request)
             _report(f"{application.name}: release {made.number} restores release {made.restores}", made.not_reverted, options)
             if options.detach or not made.warning:  # Otherwise the release's own warning is the last line.
                 warn(made.warning or "a revert undoes no migration: databases stay as they are")
             finish_release(api, Submission(application=application.name, release=made.number), options)
             return
-        applied = _send(api, FLEET_REVERT(name=name, revision=revision, old_secrets=old_secrets, access=access))
+        applied = _send(
+            api, FLEET_REVERT(name=name, revision=revision, old_secrets=old_secrets, access=access, may_discard=discard_data)
+        )
         restored = applied.restores or applied.revision
         renumbered = f", which continues as revision {applied.revision}" if restored != applied.revision else ""
         _report(f"{name}: reverted to revision {restored}{renumbered}", applied.not_reverted, options)

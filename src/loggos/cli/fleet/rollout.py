@@ -30,6 +30,7 @@ _FINAL: Final = (*GOOD, "failed", "reverted", "stopped", "stopping")
 DEFAULT_TIMEOUT: Final = as_typed("10m")  # a build, and several start timeouts; a pending task could wait for ever
 
 TimeoutOption = Annotated[float, SECONDS.within("0", "366d").option("--timeout", help="How long to wait; 0 is for ever")]
+DiscardOption = Annotated[bool, Option("--discard-data", help="End replicas although they have data outside their volumes")]
 
 
 @dataclass(frozen=True)

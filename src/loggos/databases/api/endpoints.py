@@ -93,6 +93,7 @@ class Rotate(OfDatabase, frozen=True):
     """Asks for fresh passwords. With `now`, the former passwords stop working even while running tasks still use them."""
 
     now: bool = False
+    may_discard: bool = False  # whether its clients may restart although they have data outside their volumes
 
 
 # The reply is the rotation's number, which `db.rotation` reports as `round`.

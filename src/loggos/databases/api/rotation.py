@@ -31,6 +31,7 @@ from loggos.fleet.machine.handlers.rotations import former_holders
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.managed.repeats import Repeats
 from loggos.fleet.managed.views import RotationView
+from loggos.fleet.outcomes.guard import require_nothing_lost
 from loggos.fleet.state.commands import ROTATION_LEVEL, AdvanceRotation, BeginRotation
 from loggos.fleet.state.table_rows import Rotation, RotationStage, Task, TaskState
 from loggos.node.api import Call, route_table, serve
@@ -80,6 +81,9 @@ class Rotations:
         if agent.log.level < ROTATION_LEVEL:
             raise level_not_active_error("`loggos db rotate`", ROTATION_LEVEL, agent.log.level)
         name = find_rows(agent.machine, call, arguments.name).name
+        is_settled = agent.machine.rotation_of(name).stage is RotationStage.SETTLED
+        clients = [row.name for row in agent.machine.workloads if is_settled and name in agent.machine.spec_of(row).uses]
+        await require_nothing_lost(agent, call, clients, may_discard=arguments.may_discard)
         number = await commit(agent, BeginRotation(name, arguments.now, call.principal.name))
         agent.access.record_administration(
             call.principal, "db rotate", call.client, database=name, round=number, now=arguments.now

@@ -125,6 +125,24 @@ def upload_folder(folder: Path, api: FleetClient, *, vendor: bool = False, repor
     return _Uploader(api, vendor, report).folder(folder, Packaging())
 
 
+def upload_data(folder: Path, api: FleetClient) -> str:
+    """Upload all of a folder as the copy of a volume is stored, and return its digest. Raises InputError."""
+    try:
+        with tempfile.TemporaryFile() as file:
+            with tarfile.open(fileobj=file, mode="w:gz", compresslevel=1) as archive:
+                archive.add(folder.resolve(), ".", filter=_as_regular)
+            return _Uploader(api, False, lambda _: None).send(file, f"{folder} (data,")
+    except OSError as error:
+        raise InputError(f"{error.filename or folder} cannot be packed: {describe_error(error)}") from error
+
+
+def _as_regular(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+    """Refuse what a volume's copy cannot hold."""
+    if not (entry.isfile() or entry.isdir() or entry.issym()):
+        raise InputError(f"{entry.name} is a hard link or a special file: replace it by a copy, or remove it")
+    return entry
+
+
 @dataclass(frozen=True, slots=True)
 class _Uploader:
     api: FleetClient

@@ -1,6 +1,6 @@
 """Serves the inventory that a user sees before removing a workload or an application, and the call that destroys an application.
 
-*Removing* deletes workloads, releases, secrets and logs, but keeps data such as volumes, buckets and certificates. *Destroying*
+*Removing* deletes workloads, releases and logs, but keeps data such as volumes, secrets, buckets and certificates. *Destroying*
 deletes that data too. The inventory lists what goes and what stays. destruction.py carries out a destruction.
 
 An *application* is a set of workloads whose names begin with "APP.". This API is served by the *agent*, a node's process that
@@ -101,8 +101,8 @@ class RemovalApi:
         destruction = machine.destructions.get(name)
         if destruction is not None and (machine.is_being_destroyed(name) or self._destroyer.live_nodes(destruction)):
             return Inventory(is_busy=True, failure=destruction.failure)
-        always_goes = [*self._workloads(call, name), *self._releases_and_secrets(call, name), *await self._logs(name)]
-        data = [*await self._volumes(call, prefix_of(name)), *await self._data(name)]
+        always_goes = [*self._workloads(call, name), *self._releases(name), *await self._logs(name)]
+        data = [*await self._volumes(call, prefix_of(name)), *self._secrets(call, name), *await self._data(name)]
         always_stays = [*await self._foreign_buckets(name, data), *self._neighbours(call, name), _CODE, _BACKUPS]
         if is_destroyed:
             goes = (*always_goes, *data)
@@ -145,12 +145,14 @@ class RemovalApi:
         visible = (each for each in machine.workloads_of(name) if allows(call.principal, FleetRight.VIEW, each.name))
         return [_workload_item(machine.spec_of(each)) for each in visible]
 
-    def _releases_and_secrets(self, call: Call, name: str) -> Iterator[Item]:
-        machine = self._agent.machine
-        if releases := machine.releases_of(name):
+    def _releases(self, name: str) -> Iterator[Item]:
+        if releases := self._agent.machine.releases_of(name):
             kind = "releases" if len(releases) > 1 else "release"
             yield Item(kind, ", ".join(str(release.number) for release in releases))
-        yield from (Item("secret", each) for each in machine.secrets_of(name) if allows(call.principal, FleetRight.VIEW, each))
+
+    def _secrets(self, call: Call, name: str) -> list[Item]:
+        names = self._agent.machine.secrets_of(name)
+        return [Item("secret", each) for each in names if allows(call.principal, FleetRight.VIEW, each)]
 
     async def _logs(self, name: str) -> list[Item]:
         items = [Item("logs and caches", "")] if name in self._agent.machine.applications else []

@@ -29,8 +29,11 @@ from loggos.fleet.api.live_findings import with_live_findings
 from loggos.fleet.api.maintenance import MaintenanceCheck
 from loggos.fleet.api.reverts import plan_release, release_command, restored_security
 from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, Promotable, ReleaseChanges, ReleaseView
+from loggos.fleet.outcomes.guard import ended_by_revert, require_nothing_lost
+from loggos.fleet.specs.levels import KEPT_DATA_LEVEL
 from loggos.fleet.state.applications import Application, StopApplication, prefix_of
 from loggos.node.api import ApiError, Call, route_table, serve
+from loggos.node.feature_levels import level_not_active_error
 from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
 
@@ -110,6 +113,8 @@ class ApplicationApi:
             require_rights_to_run(self._context, call, revision)
         for secret in plan.secrets:
             require_submit(self._context, call, secret, f"revert the secret {secret}")
+        ended = ended_by_revert(machine, name, [revision.spec for revision in plan.revisions])
+        await require_nothing_lost(self._context, call, ended, may_discard=arguments.may_discard)
         number = await commit(self._context, release_command(machine, name, plan, call.principal.name, self._context.log.level))
         details = {"application": name, "release": plan.number, **restored_security(arguments)}
         access.record_administration(call.principal, "fleet revert", call.client, **details)
@@ -122,6 +127,11 @@ class ApplicationApi:
             action = f"remove {name} and leave its data, instead of destroying it"
             require(self._context.access, call, FleetRight.SUBMIT, prefix_of(name), action=action)
         self._require_all(call, name)
+        level = self._context.log.level
+        if arguments.is_removed and level < KEPT_DATA_LEVEL and self._context.machine.secrets_of(name):
+            raise level_not_active_error("a removal that keeps the application's secrets", KEPT_DATA_LEVEL, level)
+        workloads = self._context.machine.workloads_by_scope.of(name)
+        await require_nothing_lost(self._context, call, workloads, may_discard=arguments.may_discard)
         await commit(self._context, StopApplication(name, arguments.is_removed, call.principal.name))
         action = "fleet remove" if arguments.is_removed else "fleet stop"
         self._context.access.record_administration(call.principal, action, call.client, application=name)

@@ -54,11 +54,13 @@ from loggos.fleet.api.reverts import plan_revision, restored_security, revision_
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import details_of, status_of, task_view, with_hold
 from loggos.fleet.api.views import Applied, Details, Listing, NodeDetails, PlacedTask, Refusal, RevisionDetails, Submission
+from loggos.fleet.api.withheld_secrets import withheld_warnings, withhold_secrets
 from loggos.fleet.api.workload_rows import find_rows, named_application, rows_of
 from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.machine.handlers.workloads import RejectedKeyError
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.managed.registry import BUILT_IN
+from loggos.fleet.outcomes.guard import ended_by_submission, require_nothing_lost
 from loggos.fleet.proxy.needed import missing_proxy
 from loggos.fleet.proxy.service import changed_options
 from loggos.fleet.rules.buckets import public_changes
@@ -189,6 +191,7 @@ class WorkloadApi:
             if machine.queues.get(queue.name) != queue:
                 require(access, call, FleetRight.DEPLOY, queue.name)
         specs = tuple(with_inherited_roles(spec, call.principal) for spec in arguments.specs)
+        specs = withhold_secrets(machine, specs, arguments.environment)
         variation = Variation(self._context, call, arguments)
         arguments = variation.arguments
         project, refusals = self._claim(arguments)
@@ -215,14 +218,18 @@ class WorkloadApi:
             return Submission(refusals=(Refusal(error.workload, key, error.reason),))
         submission = self._outlook(stored, command)
         warnings = (*submission.warnings, *variation.warnings(command), *public_changes(machine, stored, submission.removed))
-        submission = msgspec.structs.replace(submission, warnings=warnings)
+        submission = msgspec.structs.replace(submission, warnings=(*warnings, *withheld_warnings(machine, specs)))
         submission = with_warnings(submission) if arguments.keeps is None else submission
         given = stored[: len(specs)]
         secrets = {secret.name for spec in given for secret in spec.secrets}  # with those that an application implies
         prefixes = {prefix_of(scope) for scope in map(scope_of, secrets) if scope in machine.applications}
         for name in sorted({*secrets, *prefixes, *submission.removed}):
             require(access, call, FleetRight.DEPLOY, name)
-        return submission if arguments.is_dry_run else await self._commit(call, command, submission, arguments.may_replace)
+        if arguments.is_dry_run:
+            return submission
+        ended = ended_by_submission(machine, stored, submission)
+        await require_nothing_lost(self._context, call, ended, may_discard=arguments.may_discard, wanted=specs)
+        return await self._commit(call, command, submission, arguments.may_replace)
 
     def _setting_refusals(self, spec: WorkloadSpec) -> Iterator[Refusal]:
         """Yield a refusal for a schedule that is invalid, and one for a setting that needs a higher feature level."""
@@ -258,15 +265,19 @@ class WorkloadApi:
             owner, row = machine.owners.get(name), machine.workloads.get(name)
             is_application = name != workload
             is_removed = scope_of(name) not in machine.applications if is_application else row is None or row.is_removed
-            if owner is None or (is_removed and not machine.has_volumes(name)):
+            has_secrets = is_application and bool(machine.secrets_of(scope_of(name)))
+            if owner is None or (is_removed and not has_secrets and not machine.has_volumes(name)):
                 continue
             if is_same_project(owner.project, given):
                 project = merged(owner.project, project)
             elif not arguments.may_replace:
                 what = f"the application {scope_of(name)}" if is_application else name
                 advice = "to keep both, give this one its own name in [application]; to replace it, apply with --replace"
-                if is_removed:
+                if is_removed and machine.has_volumes(name):
                     what, advice = f"the data in the volumes of {what}", takeover_advice(name)
+                elif is_removed:
+                    what = f"each secret that {what} has left"
+                    advice = f"to use them, apply with --replace; to delete them, run `loggos fleet destroy {scope_of(name)}`"
                 refusals.append(Refusal(workload, "", f"{what} belongs to another project, {owner.project.label}: {advice}"))
         return project, refusals
 
@@ -313,6 +324,8 @@ class WorkloadApi:
         rows = find_rows(self._context.machine, call, arguments.name)
         if arguments.replicas > rows.workload.replicas:
             require_rights_to_run(self._context, call, rows.revisions[rows.workload.revision])
+        elif arguments.replicas < rows.workload.replicas:
+            await require_nothing_lost(self._context, call, [rows.name], may_discard=arguments.may_discard)
         await commit(self._context, Scale(rows.name, arguments.replicas, call.principal.name))
         self._audit(call, "scale", workload=rows.name, replicas=arguments.replicas)
         return {"before": rows.workload.replicas, "replicas": arguments.replicas, "autoscales": rows.spec.autoscale is not None}
@@ -324,6 +337,7 @@ class WorkloadApi:
         machine = self._context.machine
         plan = plan_revision(machine, rows.workload, arguments.revision, arguments)
         require_rights_to_run(self._context, call, plan.revisions[0])
+        await require_nothing_lost(self._context, call, [rows.name], may_discard=arguments.may_discard)
         command = revision_command(machine, rows.workload, plan, call.principal.name, self._context.log.level)
         number = await commit(self._context, command)
         self._audit(call, "revert", workload=rows.name, revision=plan.number, **restored_security(arguments))
@@ -335,6 +349,7 @@ class WorkloadApi:
         is_own_run = rows.spec.is_temporary and rows.revisions[rows.workload.revision].user == call.principal.name
         if not is_own_run or rows.spec.kind is not Kind.TASK:
             require_submit(self._context, call, name, f"{'remove' if arguments.is_removed else 'stop'} {name}")
+        await require_nothing_lost(self._context, call, [name], may_discard=arguments.may_discard)
         await commit(self._context, Stop(name, arguments.is_removed, call.principal.name))
         self._audit(call, "remove" if arguments.is_removed else "stop", workload=name)
 
@@ -354,6 +369,7 @@ class WorkloadApi:
         for service in services:
             require_rights_to_run(context, call, context.machine.revisions[service.name, service.revision])
         names = [service.name for service in services]
+        await require_nothing_lost(self._context, call, names, may_discard=arguments.may_discard)
         await commit(context, Restart(tuple(names), call.principal.name))
         self._audit(call, "restart", workloads=names)
         return {name: [task.id for task in context.machine.open_tasks_of(name) if task.renewal] for name in names}

@@ -3,6 +3,8 @@
 The first of these that mentions a path decides: a .loggosignore, the built-in list, a .gitignore. Within each kind the deepest
 file comes first, and the files of enclosing folders count up to the root of a git repository, as they do for git. A .gitignore
 does not apply to a file that git tracks (gitignore(5)).
+
+A file of secrets (secret_files.py) is held back, unless a line of a .loggosignore includes it by its own name.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Callable, Iterator
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -18,6 +21,7 @@ from pathspec import GitIgnoreSpec
 from loggos.base.errors import InputError
 from loggos.fleet.code.archive import BUILT_NAME, FILES_MAX, LOCK_NAME, WHEELS_NAME, Member
 from loggos.fleet.code.git import GitError, repository_of, tracked_files
+from loggos.fleet.code.secret_files import SecretFiles
 from loggos.lib.tabular.text import describe_error, read_small_text
 
 IGNORE_NAME: Final = ".loggosignore"
@@ -25,13 +29,7 @@ FOLDER_BYTES_MAX: Final = 256 << 20  # each task gets a copy of its own; data be
 LARGEST_NAMED: Final = 5  # files, in the error about a folder's size
 HELD_BACK_NAMED: Final = 20
 _CLUTTER: Final = ("__pycache__", ".DS_Store", ".mypy_cache", ".pytest_cache", ".ruff_cache")  # which no program misses
-ALWAYS_IGNORED: Final = (
-    ".git", ".venv", *_CLUTTER,
-    ".env", ".env.*", "*.profile", "loggos-data/", "authorities.json", "job.key",  # these hold secrets
-    # So do these, which are at risk because a job's script may be in the user's home folder.
-    ".ssh", ".gnupg", ".aws", ".azure", ".kube", ".netrc", ".pypirc", ".pgpass", ".git-credentials", ".*_history",
-    "**/.config/gcloud", "**/.docker/config.json",
-)  # fmt: skip
+ALWAYS_IGNORED: Final = (".git", ".venv", *_CLUTTER, "loggos-data/")
 # A folder with one of these is a virtual environment, the data of a node or of `loggos up` with its secrets, or a runner's.
 _FOREIGN_MARKS: Final = (("pyvenv.cfg",), ("identity.json", "journal"), ("node1/identity.json",), ("runner.lock", "tasks"))
 _GENERATED: Final = (LOCK_NAME, "loggos.*.lock", WHEELS_NAME, BUILT_NAME)
@@ -48,8 +46,20 @@ class _Rules(NamedTuple):
 
     def verdict(self, path: Path, is_folder: bool) -> bool | None:
         """Return True if the path is ignored, False if it is included again, and None if no pattern matches it."""
+        return self.patterns.check_file(self._relative(path, is_folder)).include
+
+    def names(self, path: Path, is_folder: bool) -> bool:
+        """Return whether a line includes the path by its name. A line for a folder above it, or for `*`, does not."""
+        result = self.patterns.check_file(self._relative(path, is_folder))
+        if result.index is None or result.include is not False:
+            return False
+        line = str(getattr(self.patterns.patterns[result.index], "pattern", ""))
+        last = line.strip().removeprefix("!").rstrip("/").rpartition("/")[2]
+        return bool(last.strip("*")) and (fnmatchcase(path.name, last) or last.replace("\\", "") == path.name)
+
+    def _relative(self, path: Path, is_folder: bool) -> str:
         name = os.fsencode(path.relative_to(self.base).as_posix()).decode(errors="replace")  # RE2 takes only valid UTF-8.
-        return self.patterns.check_file(f"{name}/" if is_folder else name).include
+        return f"{name}/" if is_folder else name
 
 
 def list_folder(
@@ -60,7 +70,8 @@ def list_folder(
 ) -> list[Member]:
     """Return the files and symbolic links to upload. Raises InputError if one cannot be, or if they are too many or too large.
 
-    `is_left_out` extends the built-in list. `report` gets a note about the files that git tracks, and that list holds back.
+    `is_left_out` extends the built-in list. `report` gets a note about each file that is held back although no ignore file
+    leaves it out.
     """
     members: list[Member] = []
     try:
@@ -82,7 +93,8 @@ def list_folder(
             f"files are {named}: list those not needed in {IGNORE_NAME}, and keep data in Loggos files"
         )
     for name in walk.held_back[:HELD_BACK_NAMED]:
-        report(f"Note: {name} is committed, but not uploaded. {_held_back_advice(root, name)}")
+        state = "committed, but not uploaded" if name in walk.tracked else "not uploaded"
+        report(f"Note: {name} is {state}. {_held_back_advice(root, name)}")
     if len(walk.held_back) > HELD_BACK_NAMED:
         report(f"Note: neither are {len(walk.held_back) - HELD_BACK_NAMED:,} further ones, which may hold secrets")
     return members
@@ -93,7 +105,7 @@ def _held_back_advice(root: Path, name: str) -> str:
         return "It is a link to a place outside the folder"
     if _is_foreign(root / name):
         return "It is a virtual environment, or a node's data"
-    return f"If it is needed and has no secrets, add the line !/{name} to {IGNORE_NAME}"
+    return f"It may hold secrets, which belong in `loggos secret`. To upload it anyway, add the line !/{name} to {IGNORE_NAME}"
 
 
 def _enclosing_rules(root: Path) -> list[_Rules]:
@@ -113,12 +125,13 @@ def _rules_in(folder: Path) -> Iterator[_Rules]:
 
 
 class _Walk:
-    """One walk of a folder, which also notes the tracked files that the built-in list holds back."""
+    """One walk of a folder, which also notes the files of secrets, and the tracked files that the built-in list holds back."""
 
     def __init__(self, root: Path, is_left_out: Callable[[Path], bool]) -> None:
         self._root = root
         self._is_left_out = is_left_out
-        self._tracked = _tracked_paths(root)
+        self.tracked = _tracked_paths(root)
+        self._secret_files = SecretFiles()
         self.held_back: list[str] = []
 
     def members(self, folder: Path, inherited: list[_Rules], is_in_ignored_folder: bool = False) -> Iterator[Member]:
@@ -129,11 +142,13 @@ class _Walk:
             name = path.relative_to(self._root).as_posix()
             rank = self._ignoring_rank(path, is_folder, rules)
             is_ignored_by_git = is_in_ignored_folder or rank == _OF_GIT
-            if rank == _OWN or any(map(path.match, _GENERATED)) or (is_ignored_by_git and name not in self._tracked):
+            if rank == _OWN or any(map(path.match, _GENERATED)) or (is_ignored_by_git and name not in self.tracked):
                 continue
             if rank == _BUILT_IN or (not stat.S_ISREG(status.st_mode) and path.is_dir() and _is_foreign(path)):
-                if name in self._tracked and path.name not in _CLUTTER:
+                if name in self.tracked and path.name not in _CLUTTER:
                     self.held_back.append(name)
+            elif self._is_secret(path, status.st_mode, rules):
+                self.held_back.append(name)
             elif stat.S_ISREG(status.st_mode):
                 yield Member(name, path, status.st_size, is_executable=bool(status.st_mode & stat.S_IXUSR))
             elif is_folder:
@@ -142,6 +157,12 @@ class _Walk:
                 self.held_back.append(name)  # Loggos 0.23.0 left it out, so it must not fail an upload.
             elif stat.S_ISLNK(status.st_mode):
                 yield Member(name, path, link=_link_target(self._root, path))
+
+    def _is_secret(self, path: Path, mode: int, rules: list[_Rules]) -> bool:
+        """Return whether a path is held back for its secrets."""
+        if not self._secret_files.holds_secrets(path, is_regular=stat.S_ISREG(mode)):
+            return False
+        return not any(each.rank == _OWN and each.names(path, stat.S_ISDIR(mode)) for each in rules)
 
     def _ignoring_rank(self, path: Path, is_folder: bool, rules: list[_Rules]) -> int | None:
         """Return the rank of the rules that ignore a path, or None if it is not ignored."""

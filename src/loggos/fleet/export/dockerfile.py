@@ -13,6 +13,7 @@ from pathlib import Path, PurePosixPath
 from loggos.fleet.code.folder import ALWAYS_IGNORED, list_folder
 from loggos.fleet.code.python_version import choose_python
 from loggos.fleet.code.requirements import Packaging, Requirements, installs_itself, read_requirements
+from loggos.fleet.code.secret_files import SECRET_NAMES
 from loggos.fleet.export.pods import USER_ID
 
 _BASE = """\
@@ -45,6 +46,8 @@ _EXPORTERS = {
     "Pipfile": f"uvx pipenv lock && uvx pipenv requirements > {_EXPORTED}",
 }
 _EXTRA_OPTIONS = {"poetry.lock": {"extra": "--extras", "group": "--with"}, "pdm.lock": {"extra": "--group", "group": "--group"}}
+
+_LATER = (*ALWAYS_IGNORED, *SECRET_NAMES)  # These are also left out of the image if they appear after the export.
 
 
 def dockerfile(folder: Path | None, packaging: Packaging, build: Sequence[str] = ()) -> str:
@@ -103,7 +106,7 @@ def dockerignore(folder: Path | None, exported: Path) -> str:
         parents = {parent for name in names for parent in name.parents[:-1]}
         skipped = {parent / child.name for parent in parents for child in (root / parent).iterdir()} - names - parents
         lines += [f"!{_pattern(name)}" for name in sorted({name.parts[0] for name in names})]
-        lines += [f"*/**/{pattern.rstrip('/')}" for pattern in ALWAYS_IGNORED if not any(name.match(pattern) for name in names)]
+        lines += [f"*/**/{pattern.rstrip('/')}" for pattern in _LATER if not any(name.match(pattern) for name in names)]
         lines += [_pattern(str(path)) for path in sorted(skipped) if path.name not in ALWAYS_IGNORED]
     return "".join(f"{line}\n" for line in lines)
 

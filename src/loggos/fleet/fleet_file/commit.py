@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
+from enum import Enum, auto
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -52,22 +53,28 @@ def commit_of(file: FleetFile, warn: Callable[[str], None]) -> GitCommit | None:
     return GitCommit(digest, _printable(subject), _printable(author), is_dirty)
 
 
-def lacks_commit(file: FleetFile, digest: str) -> bool:
-    """Return whether the commit `digest` is certainly not in the history of HEAD.
+class Ancestry(Enum):
+    """Whether a commit is in the history of HEAD, or why that is unknown."""
 
-    The result is False if that cannot be known, as in a shallow clone.
-    """
+    PRESENT = auto()
+    ABSENT = auto()
+    SHALLOW = auto()  # It is not in the part of the history that the clone has.
+    UNREADABLE = auto()  # There is no repository, or git cannot read it.
+
+
+def ancestry_of(file: FleetFile, digest: str) -> Ancestry:
+    """Return whether the commit `digest` is in the history of the project's checkout."""
     top = _repository(file)
     if top is None or not re.fullmatch("[0-9a-f]{40,64}", digest):
-        return False
+        return Ancestry.UNREADABLE
     try:
-        if run_git(top, "rev-parse", "--is-shallow-repository").strip() == "true":
-            return False
-        if not run_git(top, "rev-list", "--ignore-missing", "--max-count=1", digest):
-            return True  # It was never fetched.
-        return bool(run_git(top, "rev-list", "--max-count=1", digest, "--not", "HEAD"))
-    except GitError:  # `commit_of` warns of a failing git.
-        return False
+        is_fetched = bool(run_git(top, "rev-list", "--ignore-missing", "--max-count=1", digest))
+        if is_fetched and not run_git(top, "rev-list", "--max-count=1", digest, "--not", "HEAD"):
+            return Ancestry.PRESENT
+        is_shallow = run_git(top, "rev-parse", "--is-shallow-repository").strip() == "true"
+    except GitError:
+        return Ancestry.UNREADABLE
+    return Ancestry.SHALLOW if is_shallow else Ancestry.ABSENT
 
 
 def _code_folders(file: FleetFile) -> list[Path]:

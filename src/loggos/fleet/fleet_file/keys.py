@@ -61,6 +61,7 @@ from loggos.fleet.specs.levels import (
     BACKLOG_LEVEL,
     CAPACITY_LEVEL,
     ENTRANCE_LEVEL,
+    KEPT_DATA_LEVEL,
     OVERLOAD_LEVEL,
     PASSWORD_LEVEL,
     PUBLIC_BUCKETS_LEVEL,
@@ -129,6 +130,13 @@ def _read_of_bucket(key: str, parse: Callable[[object], object], section: Sectio
     if spec.name and value and key in section.values and not spec.bucket:
         raise section.error(key, 'the workload has no bucket: add one, such as bucket = "shop-uploads"')
     return value if spec.bucket else None
+
+
+def _parse_disposable(value: object) -> str:
+    pattern = values.parse_text(value).removeprefix("./")
+    if not pattern.strip("/"):
+        raise InputError('write a path or a pattern, such as "scratch/" or "*.tmp", or "*" for all files')
+    return pattern
 
 
 def _read_surge(section: Section, _: WorkloadSpec) -> int:
@@ -338,6 +346,8 @@ SERVICE_KEYS: Final = key_table(
     Key("volumes", "volumes", read=lambda section, _: read_volumes(section),
         further_fields={"volumes.backup_paths": CAPACITY_LEVEL, "volumes.is_opted_out": VOLUME_BACKUP_LEVEL},
         shown={"volumes": lambda spec: ", ".join(map(volume_words, spec.volumes))}),
+    Key("disposable", "disposable", each(_parse_disposable), level=KEPT_DATA_LEVEL, shown="disposable files",
+        export="a pod's files outside its volumes always end with it"),
     Key("objective", "objective", read=lambda section, _: read_objective(section), level=CAPACITY_LEVEL,
         shown={"objective": _objective_words},
         export="write alerting rules on the ingress controller's metrics, and probe with the blackbox exporter"),
@@ -364,6 +374,7 @@ IMPLIED_KEYS: Final = key_table(
     Key("build", "build", shown={"build": lambda spec: _command_words(spec.build)}, heir=Heir.SESSION),
     Key("build_variables", "build_variables", level=RELEASES_LEVEL, shown="build variables", after="build", heir=Heir.SESSION),
     Key("logs", "logs", level=RELEASES_LEVEL, shown={"logs": retention_words}, export="set it in the cluster's log collector"),
+    Key("withheld", "withheld", level=KEPT_DATA_LEVEL, shown="withheld secrets", heir=Heir.SESSION),
     Key("--rebuild", further_fields={"code.rebuild": RELEASES_LEVEL}),
     Key("promote", further_fields={"code.pinned": RELEASES_LEVEL}),
     Key("is_run_as_submitter", "is_run_as_submitter", shown="runs as its submitter", heir=Heir.SESSION),

@@ -23,7 +23,7 @@ from loggos.fleet.api.references import literal_references
 from loggos.fleet.api.views import Finding
 from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
 from loggos.fleet.outcomes.findings import replica_findings, unchecked, unused_database
-from loggos.fleet.outcomes.replicas import INSPECT, INSPECT_S, Inspect, Inspection
+from loggos.fleet.outcomes.replicas import ASK_S, INSPECT, Inspect, Inspection
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.node.api import Call, route_table, serve
 from loggos.protocols.api.rights import FleetRight
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
 REPLICAS_MAX: Final = 3  # Only this many replicas of a service are inspected, since all run the same program.
 SERVICES_AT_ONCE: Final = 16
-ASK_S: Final = INSPECT_S + 2  # the timeout for another agent's reply, with 2 s beyond its inspection for the transfer
 
 
 class OutcomeApi:

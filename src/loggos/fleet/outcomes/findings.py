@@ -32,14 +32,14 @@ def replica_findings(spec: WorkloadSpec, inspections: Mapping[int, Inspection], 
             yield _of_front_page(spec, task, inspection)
     databases = {task: inspection.databases for task, inspection in inspections.items() if inspection.databases}
     if databases:
-        named = f" {_listed(databases)}" if names_files else ""
-        what = f"It keeps an SQLite database{named} outside a volume, so each release or restart loses its data."
-        yield Finding("unkept_database", what, _database_advice(spec), tasks=tuple(databases))
+        named = f" {listed_paths(databases)}" if names_files else ""
+        what = f"It keeps an SQLite database{named} outside a volume, so its data ends with the replica."
+        yield Finding("unkept_database", what, f"{_database_advice(spec)} {_until_then(spec)}", tasks=tuple(databases))
     files = {task: inspection.files for task, inspection in inspections.items() if inspection.files}
     if files:
-        named = _listed(files) if names_files else "files"
-        what = f"It has written {named} outside a volume since it became ready. Each release or restart loses that."
-        advice = f"If that is data, keep it in a `bucket` or on a volume. {_volume_advice(spec)}."
+        named = listed_paths(files) if names_files else "files"
+        what = f"It has written {named} outside a volume since it became ready. That ends with the replica."
+        advice = f"If that is data, keep it in a `bucket` or on a volume. {_volume_advice(spec)}. {_until_then(spec)}"
         yield Finding("unkept_files", what, advice, tasks=tuple(files))
     if unknown := next((inspection.unknown for inspection in inspections.values() if inspection.unknown), ""):
         yield unchecked(f"whether it writes data outside a volume is unknown: {unknown}")
@@ -88,6 +88,10 @@ def _database_advice(spec: WorkloadSpec) -> str:
     return f"{_volume_advice(spec)}, or use PostgreSQL."
 
 
+def _until_then(spec: WorkloadSpec) -> str:
+    return f"The next release stops, unless `disposable` lists it. `loggos fleet save {spec.name} FOLDER` makes a copy."
+
+
 def _volume_advice(spec: WorkloadSpec) -> str:
     if not spec.volumes:
         return _ON_A_VOLUME
@@ -98,7 +102,7 @@ def _joined(names: Sequence[str]) -> str:
     return " or ".join(names)
 
 
-def _listed(by_task: Mapping[int, Sequence[str]]) -> str:
+def listed_paths(by_task: Mapping[int, Sequence[str]]) -> str:
     """Return the first PATHS_NAMED of all tasks' paths as a phrase."""
     paths = sorted({path for written in by_task.values() for path in written})
     further = " and further files" if len(paths) > PATHS_NAMED else ""

@@ -7,7 +7,6 @@ a *task*. Only its *volumes* outlive it. The search for files outside them is do
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from operator import attrgetter
@@ -24,11 +23,13 @@ from loggos.fleet.runner.interface import RunnerUnavailableError
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.outcomes.first_readiness import FirstReadiness
     from loggos.fleet.runner.client import RunnerClient
     from loggos.fleet.state.table_rows import Task
 
 INSPECT: Final = "replica.inspect"
 INSPECT_S: Final = 10.0  # the time limit of an inspection, which exceeds the timeout of the front page
+ASK_S: Final = INSPECT_S + 2  # the timeout for another agent's reply, with 2 s beyond its inspection for the transfer
 PATH_CHARS_MAX: Final = 200  # A longer path is cut to this many characters at its end.
 
 
@@ -40,6 +41,7 @@ class Inspect(msgspec.Struct, frozen=True):
 
     task: int
     visits: bool
+    disposable: tuple[str, ...] = ()  # patterns for files that do not count, besides those of the replica's own revision
 
 
 class Inspection(msgspec.Struct, frozen=True):
@@ -52,33 +54,39 @@ class Inspection(msgspec.Struct, frozen=True):
     unknown: str = ""  # why its files could not be searched
     is_page_slow: bool = False  # the request for the front page failed by a timeout
     page_status: int = 0  # the HTTP status with which it failed, or 0
+    is_unfinished: bool = False  # the search ran out of time
 
 
 class ReplicaInspector:
-    """Answers INSPECT. `ready_for_s` returns the time since one of the node's tasks first became ready."""
+    """Answers INSPECT."""
 
-    def __init__(self, agent: Agent, runner: RunnerClient, probe: Probe, ready_for_s: Callable[[int], float]) -> None:
+    def __init__(self, agent: Agent, runner: RunnerClient, probe: Probe, readiness: FirstReadiness) -> None:
         self._agent = agent
         self._runner = runner
         self._probe = probe
-        self._ready_for_s = ready_for_s
+        self._readiness = readiness
         agent.answer(INSPECT, Inspect, self._inspect)
 
     async def _inspect(self, request: Inspect) -> Inspection:
         task = self._agent.machine.tasks.get(request.task)
-        if task is None or task.node != self._agent.config.id or not task.is_published:
+        is_here = task is not None and task.node == self._agent.config.id and task.is_active
+        if task is None or not is_here or (request.visits and not task.is_published):
             raise AgentUnreachableError(f"task {request.task} is not ready there")
+        ready_for_s = self._readiness.since_s(task)
+        if ready_for_s is None:  # It has never served, so it has written only what its successor writes again.
+            return Inspection()
+        disposable = (*self._agent.machine.spec_of(task).disposable, *request.disposable)
         deadline_s = asyncio.get_running_loop().time() + INSPECT_S
         # The visit comes before the search, since a first visit may create a database.
         seen = await self._visit(task) if request.visits else Inspection()
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline_s):
                 try:
-                    written = await self._runner.written_files(task.id, self._ready_for_s(task.id))
+                    written = await self._runner.written_files(task.id, ready_for_s, disposable)
                 except RunnerUnavailableError as error:
                     return structs.replace(seen, unknown=str(error))
                 return structs.replace(seen, databases=_as_text(written["databases"]), files=_as_text(written["files"]))
-        return structs.replace(seen, unknown=f"the search took more than {INSPECT_S:g} s")
+        return structs.replace(seen, unknown=f"the search took more than {INSPECT_S:g} s", is_unfinished=True)
 
     async def _visit(self, task: Task) -> Inspection:
         """Request the replica's front page with the Host header that a browser would send through the cluster's reverse proxy.

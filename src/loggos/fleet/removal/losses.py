@@ -42,6 +42,8 @@ def losses(tables: FleetTables, wanted: WorkloadSpec, *, is_applied: bool = True
     present = tables.spec_of(workload)
     if wanted.is_temporary and not present.is_temporary:
         yield f"make {name} temporary, and so remove it"
+    if is_applied and not set(wanted.disposable) <= set(present.disposable):
+        yield f"declare further files of {name} disposable"
     if is_database(present) and wanted.count < present.count:
         yield f"lower the replicas of {name}"
     # PostgreSQL and Redis each know which of their own settings put data at risk.

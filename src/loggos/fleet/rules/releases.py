@@ -132,7 +132,8 @@ def implied_secret(spec: WorkloadSpec, name: str, version: int = 0) -> SecretRef
     variable = name.removeprefix(prefix_of(spec.application))
     if variable.startswith(INSTALLER_PREFIX):
         return SecretRef(name, version) if spec.code else None
-    return SecretRef(name, version, variable) if spec.inherits_secrets and VARIABLE.fullmatch(variable) else None
+    is_inherited = spec.inherits_secrets and variable not in spec.withheld
+    return SecretRef(name, version, variable) if is_inherited and VARIABLE.fullmatch(variable) else None
 
 
 def with_implied_secrets(spec: WorkloadSpec, versions: Mapping[str, int]) -> WorkloadSpec:

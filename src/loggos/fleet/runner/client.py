@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import logging
 import os
@@ -43,6 +44,7 @@ from loggos.fleet.runner.protocol import (
     status_from_json,
 )
 from loggos.fleet.runner.settings import HANG_MS, PORTS, RunnerSettings
+from loggos.fleet.runner.written_files import NAMED_MAX, is_disposable
 from loggos.lib.hangs import HangDetector
 from loggos.protocols.api.released_errors import is_unknown_call
 
@@ -206,12 +208,22 @@ class RunnerClient:
         sizes: dict[str, int] | None = await self._call("folder_sizes", device=device)
         return sizes
 
-    async def written_files(self, task: int, ready_for_s: float) -> dict[str, list[str]]:
+    async def written_files(
+        self, task: int, ready_for_s: float, disposable: Sequence[str] = (), named_max: int = NAMED_MAX
+    ) -> dict[str, list[str]]:
         """Return the "databases" and other "files" that a task has written outside its volumes (written_files.py)."""
         found: dict[str, list[str]] | None = None
         while found is None:
-            found = await self._call("written_files", task=task, ready_for_s=ready_for_s)
-        return found
+            found = await self._call(
+                "written_files", task=task, ready_for_s=ready_for_s, disposable=list(disposable), named_max=named_max
+            )
+        # A runner outlasts an upgrade, and an earlier one ignores `disposable`.
+        return {kind: [path for path in paths if not is_disposable(path, disposable)] for kind, paths in found.items()}
+
+    async def read_written(self, task: int, path: str, offset: int, size_bytes: int) -> bytes | None:
+        """Return a part of a file that `written_files` has named, or None if it does not exist."""
+        encoded: str | None = await self._call("read_written", task=task, path=path, offset=offset, size_bytes=size_bytes)
+        return None if encoded is None else base64.b64decode(encoded)
 
     async def complete_volume(self, key: str) -> None:
         """Give the volume that was filled as `key + PARTIAL` its key."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import fcntl
 import os
 import selectors
@@ -39,6 +40,7 @@ from loggos.fleet.runner.shim import KILL_AGAIN_MS
 from loggos.fleet.runner.shutdown import Shutdown
 from loggos.fleet.runner.supervisor import Supervisor
 from loggos.fleet.runner.volumes import kill_marked
+from loggos.fleet.runner.written_files import NAMED_MAX
 from loggos.lib.sd_notify import Notifier
 
 CONNECTIONS_MAX: Final = 256  # beyond it, the oldest is closed
@@ -320,8 +322,8 @@ class Server:
                 result = [asdict(usage) for usage in self._supervisor.volumes.usage(now_ms())]
             case "folder_sizes":
                 result = self._supervisor.folder_sizes.advance(int(request["device"]))
-            case "written_files":
-                result = self._supervisor.written_files(int(request["task"]), float(request["ready_for_s"]))
+            case "written_files" | "read_written":
+                result = self._handle_written(call, request)
             case "container_support":
                 result = asdict(self._supervisor.container_support())
             case "relay":
@@ -342,6 +344,15 @@ class Server:
             case unknown:
                 return {"error": f"{UNKNOWN_CALL} {unknown!r}: restart it, as `loggos restart` does"}
         return {"result": result}
+
+    def _handle_written(self, call: str, request: Message) -> object:
+        task = int(request["task"])
+        if call == "read_written":
+            data = self._supervisor.read_written(task, str(request["path"]), int(request["offset"]), int(request["size_bytes"]))
+            return None if data is None else base64.b64encode(data).decode()
+        disposable = tuple(map(str, request.get("disposable", ())))
+        named_max = int(request.get("named_max", NAMED_MAX))
+        return self._supervisor.written_files(task, float(request["ready_for_s"]), disposable, named_max)
 
     def _read_log(self, request: Message) -> Message:
         if request["stream"] not in STREAMS:

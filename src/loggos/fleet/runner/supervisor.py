@@ -52,7 +52,7 @@ from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.runner.shim import LEASE_EXPIRED, Shim
 from loggos.fleet.runner.trees import remove_tree
 from loggos.fleet.runner.volumes import Volumes
-from loggos.fleet.runner.written_files import Writer, WrittenFiles
+from loggos.fleet.runner.written_files import Writer, WrittenFiles, read_written
 from loggos.lib.hangs import CHECKS, HangDetector
 from loggos.lib.niceness import weigh_session
 from loggos.lib.starvation import StarvationMeter
@@ -182,7 +182,9 @@ class Supervisor:
             return None
         return task.starvation.read(process.pid for process in descendants(task.shim))
 
-    def written_files(self, number: int, ready_for_s: float) -> dict[str, list[str]] | None:
+    def written_files(
+        self, number: int, ready_for_s: float, disposable: tuple[str, ...], named_max: int
+    ) -> dict[str, list[str]] | None:
         """Continue the search for a task's data outside its volumes, and return any result. Raises OSError."""
         task = self._live.get(number)
         if task is None or not task.shim or not task.started_ns:
@@ -190,8 +192,15 @@ class Supervisor:
         volumes = [path for each in task.volumes for path in (str(self._layout.volume(each.key)), mount_point(each))]
         ready_ns = time.time_ns() - int(ready_for_s * 1e9)
         return self._written_files.advance(
-            number, Writer(self._layout.task(number), task.shim, volumes, task.started_ns, ready_ns)
+            number, Writer(self._layout.task(number), task.shim, volumes, task.started_ns, ready_ns, disposable, named_max)
         )
+
+    def read_written(self, number: int, path: str, offset: int, size_bytes: int) -> bytes | None:
+        """Return a part of a file that `written_files` has named, or None if it does not exist. Raises OSError."""
+        task = self._live.get(number)
+        if task is None or not task.shim:
+            raise OSError(f"task {number} does not run")
+        return read_written(self._layout.task(number), task.shim, path, offset, size_bytes)
 
     def container_support(self) -> ContainerSupport:
         """Return what the containers of this runner can do."""

@@ -3,9 +3,9 @@
 What a program writes while it starts, it also writes at its next start. So a file counts only if it has changed since the task
 became ready. An SQLite database counts whenever it was written, because it is there to be written again.
 
-A *task* is one replica of a service, and its *volumes* are its persistent directories. Loggos warns the user about such data
-after a deployment. The search runs in the *runner*, the process that starts tasks, in short steps so that its event loop stays
-responsive.
+A *task* is one replica of a service, and its *volumes* are its persistent directories. Loggos reports such data, and stops a
+change that would delete it. The search runs in the *runner*, the process that starts tasks, in short steps so that its event loop
+stays responsive.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import stat
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
@@ -27,8 +28,14 @@ NAMED_MAX: Final = 100  # the most databases, and the most other files, that a s
 STEP_MS: Final = 20  # the longest that one call searches, since that keeps the runner from its other work
 ABANDONED_MS: Final = 10_000  # After this time without a call, a search begins again.
 _SQLITE_HEADERS: Final = (b"SQLite format 3\0", b"\x37\x7f\x06\x82", b"\x37\x7f\x06\x83")  # of a database, and of its WAL
-# Caches, logs, bytecode, pid and lock files, and the files of schedulers.
-_NOT_DATA: Final = re.compile(r"(?i)cache|(^|/)\.?(_?logs?|npm)/|\.(pyc|pid|lock|log(\.[\w-]+)?)$|-schedule[^/]*$")
+# Caches, logs, bytecode, pid and lock files, the files of schedulers, and what tools keep in the task's home folder.
+_NOT_DATA: Final = re.compile(
+    r"""(?ix)
+    cache(?![a-z])|caches/
+    | (^|/)\.?(_?logs?|npm)/ | (^|/)(node_modules|\.next|\.nuxt|\.matplotlib|\.config/matplotlib|\.gunicorn|\.streamlit)/
+    | \.(pyc|pyo|nbi|nbc|pid|lock|log(\.[\w-]+){0,2})$ | (^|/)(nohup\.out|core(\.\d+)?|(access|error)[_-]log)$ | -schedule[^/]*$
+    """
+)
 _TEMPORARY: Final = re.compile(r"(?i)(^|/)(tmp|temp|run)/|\.tmp$")
 
 
@@ -41,26 +48,32 @@ class Writer:
     volumes: Sequence[str]  # the paths of the volumes, as the task sees them
     started_ns: int
     ready_ns: int
+    disposable: tuple[str, ...] = ()  # patterns for the paths that do not count
+    named_max: int = NAMED_MAX
+
+
+def is_disposable(path: str, patterns: Sequence[str]) -> bool:
+    """Return whether a pattern matches a path, or a folder above it. `*` also matches a slash."""
+    return any(fnmatchcase(path, each) or fnmatchcase(path, f"{each.rstrip('/')}/*") for each in patterns)
 
 
 class WrittenFiles:
     """The searches that are under way. Each advances only while it is asked for."""
 
     def __init__(self) -> None:
-        self._searches: dict[int, _Search] = {}
+        self._searches: dict[tuple[int, tuple[str, ...], int], _Search] = {}
 
     def advance(self, task: int, writer: Writer) -> dict[str, list[str]] | None:
         """Return the paths of a task's "databases" and other "files", or None if more is to be read."""
         began_ms = now_ms()
-        self._searches = {
-            number: search for number, search in self._searches.items() if began_ms - search.asked_ms < ABANDONED_MS
-        }
-        search = self._searches.setdefault(task, _Search(writer))
+        self._searches = {key: search for key, search in self._searches.items() if began_ms - search.asked_ms < ABANDONED_MS}
+        key = (task, writer.disposable, writer.named_max)
+        search = self._searches.setdefault(key, _Search(writer))
         search.asked_ms = began_ms
         for _ in search.steps:
             if now_ms() - began_ms >= STEP_MS:
                 return None
-        del self._searches[task]
+        del self._searches[key]
         return {"databases": sorted(search.databases), "files": sorted(search.files)}
 
 
@@ -108,11 +121,63 @@ class _Search:
         # The two endings are those of SQLite's auxiliary files.
         if _NOT_DATA.search(path) or path.endswith(("-shm", "-journal")):
             return
+        if is_disposable(path.removesuffix("-wal"), self._writer.disposable):
+            return
         is_temporary = path.startswith("$TMPDIR/") or _TEMPORARY.search(path)
-        if is_sqlite and len(self.databases) < NAMED_MAX:
+        is_written_in_service = status.st_mtime_ns >= self._writer.ready_ns
+        if is_sqlite and len(self.databases) < self._writer.named_max:
             self.databases.add(path.removesuffix("-wal"))
-        elif status.st_mtime_ns >= self._writer.ready_ns and not is_temporary and len(self.files) < NAMED_MAX:
+        elif is_written_in_service and not is_temporary and len(self.files) < self._writer.named_max:
             self.files.add(path)
+
+
+def read_written(home: Path, shim: int, path: str, offset: int, size_bytes: int) -> bytes | None:
+    """Return a part of a file that a search has named, or None if there is no such file. Raises OSError."""
+    try:
+        if path.startswith("$TMPDIR/"):
+            descriptor = _open_below(home, f"tmp/{path.removeprefix('$TMPDIR/')}")
+        elif not path.startswith("/"):
+            descriptor = _open_below(home, f"work/{path}")
+        elif (home / "container/upper").is_dir():
+            descriptor = _open_below(home, f"container/upper{path}")
+        else:
+            descriptor = _reopen(shim, path)
+    except FileNotFoundError:
+        return None
+    try:
+        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+            raise OSError(f"{path} is not a regular file")
+        return os.pread(descriptor, size_bytes, offset)
+    finally:
+        os.close(descriptor)
+
+
+def _open_below(top: Path, path: str) -> int:
+    """Open a file without following a link or `..`, since the runner may read more than the task that controls the tree."""
+    if ".." in path.split("/"):
+        raise OSError(f"{path} is outside the task's folder")
+    descriptor = os.open(top, os.O_RDONLY | os.O_DIRECTORY)
+    for name in path.split("/"):
+        try:
+            inner = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY, dir_fd=descriptor)
+        finally:
+            os.close(descriptor)
+        descriptor = inner
+    return descriptor
+
+
+def _reopen(shim: int, path: str) -> int:
+    """Open a file that one of the task's processes has open, and that belongs to the user of that process."""
+    for process in descendants(shim):
+        with suppress(OSError):
+            for link in Path(f"/proc/{process.pid}/fd").iterdir():
+                with suppress(OSError):
+                    if os.readlink(link) == path:
+                        descriptor = os.open(link, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
+                        if os.fstat(descriptor).st_uid == link.parent.parent.stat().st_uid:
+                            return descriptor
+                        os.close(descriptor)
+    raise FileNotFoundError(path)
 
 
 def _relative_path(top: Path, directory: int, name: str) -> str:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 import hashlib
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+import re
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import ConfigError
 from loggos.fleet.agent.calls import Routes, allows, commit, require, require_submit
@@ -18,16 +19,18 @@ from loggos.fleet.api.endpoints.secrets import (
     SECRET_SET,
     ChangedSecrets,
     Changes,
-    Name,
     OutdatedView,
+    Removal,
     RemovedSecret,
     SecretListing,
     SecretView,
     Value,
 )
 from loggos.fleet.managed.names import SEED_PREFIX
+from loggos.fleet.outcomes.guard import ended_by_secrets, require_nothing_lost
 from loggos.fleet.rules.outdated_secrets import outdated_in
 from loggos.fleet.rules.secret_variables import as_variable, is_reserved
+from loggos.fleet.rules.supplied_variables import supplied_in
 from loggos.fleet.rules.validation import NAME_RULE, is_name
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.specs.workloads import SecretRef, WorkloadSpec, scoped
@@ -42,6 +45,8 @@ from loggos.security.sealing import NONCE_BYTES, VALUE_BYTES_MAX, has_former_key
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
+
+_GENERATED: Final = re.compile(rb"[0-9a-f]{64}")  # as `loggos secret set --generate` makes it
 
 
 class SecretStore:
@@ -137,6 +142,11 @@ class SecretStore:
             require(context.access, call, FleetRight.DEPLOY, prefix_of(scope_of(name)))
             _check_own(name.partition(".")[2], arguments.value)
         self._require_right_to_set(call, name)
+        if not arguments.may_displace:
+            self._leave_out_supplied(scope_of(name), [name.partition(".")[2]])
+        if not (arguments.may_replace or arguments.is_temporary or self._holds(name, arguments.value)):
+            self._protect_generated([name])
+        await require_nothing_lost(context, call, ended_by_secrets(context.machine, [name]), may_discard=arguments.may_discard)
         sealed = seal(name, arguments.value, self._keys(), context.env.entropy.token(NONCE_BYTES))
         await commit(context, SetSecret(name, sealed, call.principal.name, arguments.is_temporary))
         context.access.record_administration(call.principal, "set secret", call.client, name=name)
@@ -154,14 +164,20 @@ class SecretStore:
         if context.log.level < APPLICATIONS_LEVEL:
             raise ApiError(str(level_not_active_error("an application's secret", APPLICATIONS_LEVEL, context.log.level)))
         outdated = {each.secret for each in outdated_in(context.machine, context.machine.workloads_of(application))}
+        supplied = {} if arguments.may_displace else self._leave_out_supplied(application, arguments.values)
+        values = {name: value for name, value in arguments.values.items() if name not in supplied}
         sealed = {}
-        for own_name, value in sorted(arguments.values.items()):
+        for own_name, value in sorted(values.items()):
             _check_own(own_name, value)
             name = scoped(application, own_name)
             if name in outdated or not self._holds(name, value):
                 self._require_right_to_set(call, name)
                 sealed[name] = seal(name, value, self._keys(), context.env.entropy.token(NONCE_BYTES))
+        if not arguments.may_replace:
+            self._protect_generated(sealed)
         removed = tuple(scoped(application, name) for name in arguments.removed)
+        updated = ended_by_secrets(context.machine, (*sealed, *removed))
+        await require_nothing_lost(context, call, updated, may_discard=arguments.may_discard)
         command = ChangeSecrets(application, tuple(sealed.items()), removed, call.principal.name)
         release = await commit(context, command) if sealed or removed else 0
         for name in sealed:
@@ -174,9 +190,11 @@ class SecretStore:
         row = context.machine.applications.get(application)
         return {
             "secrets": self._describe([each for name, each in self._latest().items() if name in sealed], call),
-            "unchanged": sorted(name for name in arguments.values if scoped(application, name) not in sealed),
+            "unchanged": sorted(name for name in values if scoped(application, name) not in sealed),
             "removed": list(removed),
-            "also_in_env": sorted(in_env & arguments.values.keys()),
+            "also_in_env": sorted(in_env & values.keys()),
+            "supplied": supplied,
+            "withheld": sorted({name for spec in specs for name in spec.withheld} & values.keys()),
             "release": release,
             "is_deployed": bool(context.machine.releases_of(application)),
             "is_stopped": row is not None and row.is_stopped,
@@ -192,11 +210,31 @@ class SecretStore:
             if revision.spec.application and revision.spec.acts_for_submitter:
                 require_rights_to_run(context, call, revision)
 
+    def _leave_out_supplied(self, application: str, names: Collection[str]) -> dict[str, str]:
+        """Return those of the names that are supplied variables, with their suppliers. Raises ApiError if that leaves none."""
+        supplied = {name: supplier for name, supplier in supplied_in(self._context.machine, application).items() if name in names}
+        if supplied and len(supplied) == len(names):
+            name, supplier = min(supplied.items())
+            advice = f"To use another value all the same, run `loggos secret set {name} --app {application} --replace`"
+            raise ApiError(f"nothing was changed: {name} comes from {supplier}, which the secret would displace. {advice}", 409)
+        return supplied
+
+    def _protect_generated(self, names: Iterable[str]) -> None:
+        """Raise ApiError if one of these secrets has a generated value. The form of the value shows that, whoever stored it."""
+        generated = [name for name in names if _GENERATED.fullmatch(self._current(name) or b"")]
+        if generated:
+            what = f"{', '.join(generated)} {'has a generated value' if len(generated) == 1 else 'have generated values'}"
+            risk = "which may have no other copy, and without which encrypted or signed data is lost"
+            raise ApiError(f"nothing was changed: {what}, {risk}. Leave that as it is, or add --replace", 409)
+
     def _holds(self, name: str, value: bytes) -> bool:
+        return self._current(name) == value
+
+    def _current(self, name: str) -> bytes | None:
         try:
-            return self._value(SecretRef(name, self._context.machine.secret_version(name))) == value
+            return self._value(SecretRef(name, self._context.machine.secret_version(name)))
         except LaunchError:
-            return False
+            return None
 
     async def _list(self, call: Call, _: Arguments) -> SecretListing:
         visible = [each for name, each in sorted(self._latest().items()) if allows(call.principal, FleetRight.VIEW, name)]
@@ -208,9 +246,11 @@ class SecretStore:
         ]
         return {"secrets": self._describe(visible, call), "outdated": outdated}
 
-    async def _remove(self, call: Call, arguments: Name) -> RemovedSecret:
+    async def _remove(self, call: Call, arguments: Removal) -> RemovedSecret:
         if (scope := scope_of(arguments.name)) in self._context.machine.applications:
             require(self._context.access, call, FleetRight.SUBMIT, prefix_of(scope))
+            updated = ended_by_secrets(self._context.machine, [arguments.name])
+            await require_nothing_lost(self._context, call, updated, may_discard=arguments.may_discard)
         await commit(self._context, RemoveSecret(arguments.name, call.principal.name))
         self._context.access.record_administration(call.principal, "remove secret", call.client, name=arguments.name)
         return {"removed": arguments.name}

@@ -21,6 +21,8 @@ BACKLOG_LEVEL: Final = 8  # autoscaling by the length of job queues
 VOLUME_BACKUP_LEVEL: Final = 9  # a volume's `backup = false`, and a change of `backup` without a new revision
 ACCESS_LEVEL: Final = 9  # reverts that keep the current secrets and restrictions, and environments that inherit no access
 REDIS_ARCHIVE_LEVEL: Final = 9  # the instances of a Redis may use its archive in the nodes' name
+# Secrets that outlast their application, secrets that yield to `uses`, and files that a service declares disposable.
+KEPT_DATA_LEVEL: Final = 9
 
 # The fields that nodes of level 5 know, as names separated by white space. The key "" has those of the specification itself,
 # and every other key has those of the nested record in the field of that name.

@@ -313,6 +313,8 @@ class WorkloadSpec(Record, frozen=True):
     password: str = ""  # the name, within its application, of the secret that its visitors must know
     dns: ProxyDns | None = None  # only of the proxy
     follows_proxy: bool = False  # a singleton that runs on a node whose proxy serves, while there is one
+    withheld: tuple[str, ...] = ()  # the secrets that it does not inherit (rules/supplied_variables.py)
+    disposable: tuple[str, ...] = ()  # patterns for the files outside its volumes that may end with a replica
 
     def has_volume(self, name: str) -> bool:
         """Return whether its replicas have a volume of this name."""

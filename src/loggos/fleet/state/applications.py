@@ -171,6 +171,7 @@ class Owner(Record, frozen=True):
     name: str
     project: Project
     term: int
+    guards_secrets: bool = False  # its application was removed, and no other project may get the secrets that were kept
 
 
 class Deploy(Command, frozen=True, tag=50):

@@ -8,7 +8,9 @@ caller needs, the types of request and reply, and the feature level (a cluster-w
 from __future__ import annotations
 
 from types import NoneType
-from typing import Final
+from typing import Annotated, Final
+
+import msgspec
 
 from loggos.fleet.volumes.views import VolumeListing
 from loggos.protocols.api.endpoint import Arguments, Endpoint
@@ -43,6 +45,14 @@ class RestoreVolumes(Arguments, frozen=True):
     is_dry_run: bool = False
 
 
+class ImportVolume(Arguments, frozen=True):
+    """Names a volume, and an uploaded `.tar.gz` that takes the place of its copy."""
+
+    id: int
+    sha256: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
+
+
+VOLUME_IMPORT: Final = Endpoint("volume.import", FleetRight.SUBMIT, ImportVolume, NoneType, level=9)
 VOLUME_LIST: Final = Endpoint("volume.list", FleetRight.VIEW, ListVolumes, VolumeListing, level=6)
 VOLUME_REMOVE: Final = Endpoint("volume.remove", FleetRight.SUBMIT, RemoveVolumes, NoneType, level=6)
 # A backup calls this first, to have the volumes of a service copied into Loggos's distributed file system.

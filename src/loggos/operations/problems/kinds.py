@@ -80,6 +80,7 @@ KINDS: Final = {
     "release_failed": Kind("fleet", _WARNING, AT_ONCE, "application"),
     "secret_outdated": Kind("fleet", _WARNING, REBOOT_S, "workload"),
     "environment_shares_access": Kind("fleet", _WARNING, AT_ONCE, "application"),
+    "variable_displaced": Kind("fleet", _WARNING, AT_ONCE, "application"),
     "logs_not_shipped": Kind("node", _WARNING, REBOOT_S, "application"),
     "removal_stuck": Kind("fleet", _WARNING, REBOOT_S, "application"),
     "application_maintenance": Kind("fleet", _WARNING, WORK_S, "application"),

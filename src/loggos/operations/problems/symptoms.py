@@ -16,6 +16,7 @@ _KINDS_BY_SECTION: Final = {
         "removal_stuck",
         "secret_outdated",
         "environment_shares_access",
+        "variable_displaced",
     ),
     "a-service-runs-out-of-memory": ("limit_near", "memory_leak"),
     "a-scheduled-task-fails-or-does-not-run": ("task_failed", "schedule_failed", "task_stuck"),

@@ -20,6 +20,7 @@ from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.managed.registry import built_in, managed_of
 from loggos.fleet.rules.outdated_secrets import outdated_in
+from loggos.fleet.rules.supplied_variables import displaced_variables
 from loggos.fleet.specs.workloads import RELEASE, scoped
 from loggos.fleet.state.applications import Application, AppRelease
 from loggos.fleet.state.removal_commands import SHARED, DestroyApplication, Destruction
@@ -200,6 +201,7 @@ def with_release_problems(fleet: FleetTables, of_workloads: Iterable[Found]) -> 
     found = {each.problem.key: each for each in of_workloads}
     for application in fleet.applications:
         found.pop(f"task_failed:{scoped(application.name, RELEASE)}", None)
+        found |= {each.problem.key: each for each in _displacement_problems(fleet, application)}
         failed = [each for each in fleet.releases_of(application.name) if each.failure and each.number > application.good]
         if not failed or application.is_stopped:
             continue
@@ -255,6 +257,21 @@ def removal_problems(fleet: FleetStateMachine, cluster_ms: int) -> Iterator[Foun
                 remedy = "Remove that cause, and the cluster destroys the preview. To keep it for longer, apply it again"
                 link = f"/applications/show?name={name}"
                 yield Found(problem("removal_stuck", name, f"The preview {name} cannot expire", str(error), remedy, link))
+
+
+def _displacement_problems(fleet: FleetTables, application: Application) -> Iterator[Found]:
+    """Yield a problem if secrets keep an application's workloads from their database, bucket or volume."""
+    name = application.name
+    specs = (fleet.spec_of(row) for row in fleet.workloads_of(name) if not row.is_stopped)
+    displaced = {variable: supplier for spec in specs for variable, supplier in displaced_variables(fleet, spec).items()}
+    if displaced:
+        what = f"Application {name} may not use {', '.join(sorted(set(displaced.values())))}"
+        cause = f"A secret overrides {', '.join(sorted(displaced))}, so its data may be elsewhere, and in no backup"
+        remedy = (
+            f"Move the data, and run `loggos secret rm {min(displaced)} --app {name}`. If the secret is right, name it in the"
+            " workloads' `secrets`, or remove their `uses` or `bucket`"
+        )
+        yield Found(problem("variable_displaced", name, what, cause, remedy, f"/applications/show?name={name}"))
 
 
 def _release_problem(application: Application, release: AppRelease, *, has_old_secrets: bool) -> Problem:

@@ -15,7 +15,7 @@ from loggos.fleet.state.applications import prefix_of
 from loggos.operations.certificates.endpoints import CERTIFICATE_RETRY
 from loggos.ui.actions import Action, Done, Input, command_words
 from loggos.ui.failures import EXPECTED_ERRORS, describe
-from loggos.ui.fleet.actions import CurrentAccess, OldAccess, OldSecrets, restart
+from loggos.ui.fleet.actions import CurrentAccess, DiscardInput, OldAccess, OldSecrets, discard_words, restart
 from loggos.ui.request import Request, link
 
 
@@ -41,14 +41,17 @@ class RevertApplication(_OnApplication, frozen=True, kw_only=True):
     old_secrets: OldSecrets = False
     old_access: OldAccess = False
     current_access: CurrentAccess = False
+    discard: DiscardInput = False
 
     def command(self) -> list[str]:
         flags = {"old_secrets": self.old_secrets, "old_access": self.old_access, "current_access": self.current_access}
-        return command_words("fleet revert", [self._argument, str(self.release)], **flags)
+        return command_words("fleet revert", [self._argument, str(self.release)], **flags, discard_data=self.discard)
 
     def run(self, request: Request) -> Done:
         access = chosen_access(old=self.old_access, current=self.current_access)
-        call = APP_REVERT(application=self.name, release=self.release, old_secrets=self.old_secrets, access=access)
+        call = APP_REVERT(
+            application=self.name, release=self.release, old_secrets=self.old_secrets, access=access, may_discard=self.discard
+        )
         made = request.clients.change_fleet(call)
         message = f"Release {made.number} restores release {self.release}. {describe_kept(made.not_reverted)}"
         return Done(message.strip(), link("/applications/show", name=self.name))
@@ -60,12 +63,13 @@ class RestartApplication(_OnApplication, frozen=True):
     TITLE = "Restart {name}"
     BUTTON = "Restart"
     WARNING = "The replicas of each service of {name} are replaced, one at a time. The release command does not run"
+    discard: DiscardInput = False
 
     def command(self) -> list[str]:
-        return ["fleet", "restart", self._argument]
+        return ["fleet", "restart", self._argument, *discard_words(self.discard)]
 
     def run(self, request: Request) -> Done:
-        return restart(request, prefix_of(self.name))
+        return restart(request, prefix_of(self.name), may_discard=self.discard)
 
 
 class StopApplication(_OnApplication, frozen=True):
@@ -77,12 +81,13 @@ class StopApplication(_OnApplication, frozen=True):
         "All tasks of {name} end, including a release command that is running. "
         "Its releases and secrets are kept, and `loggos fleet start {name}` starts it again"
     )
+    discard: DiscardInput = False
 
     def command(self) -> list[str]:
-        return ["fleet", "stop", self._argument]
+        return ["fleet", "stop", self._argument, *discard_words(self.discard)]
 
     def run(self, request: Request) -> Done:
-        request.clients.change_fleet(APP_STOP(application=self.name))
+        request.clients.change_fleet(APP_STOP(application=self.name, may_discard=self.discard))
         return Done(f"Stopping {self.name}.")
 
 
@@ -134,21 +139,22 @@ class BeginMaintenance(EndMaintenance, frozen=True):
 
 
 class RemoveApplication(_OnApplication, frozen=True):
-    """Stops an application, and deletes all that the fleet stores about it."""
+    """Stops an application, and deletes its workloads, releases and logs."""
 
     TITLE = "Remove {name}"
     BUTTON = "Remove"
-    WARNING = "The workloads, releases, logs and secrets of {name} are deleted. This cannot be undone"
+    WARNING = "The workloads, releases and logs of {name} are deleted. This cannot be undone. Its volumes and secrets stay"
+    discard: DiscardInput = False
 
     @classmethod
     def listing(cls, request: Request) -> Sequence[tuple[str, Sequence[object]]]:
         return _inventory(request, is_destroyed=False)
 
     def command(self) -> list[str]:
-        return ["fleet", "stop", self._argument, "--remove"]
+        return ["fleet", "stop", self._argument, "--remove", *discard_words(self.discard)]
 
     def run(self, request: Request) -> Done:
-        request.clients.change_fleet(APP_STOP(application=self.name, is_removed=True))
+        request.clients.change_fleet(APP_STOP(application=self.name, is_removed=True, may_discard=self.discard))
         return Done(f"Removing {self.name}.", "/applications")
 
 

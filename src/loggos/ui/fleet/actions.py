@@ -12,6 +12,13 @@ from loggos.ui.actions import Action, Done, Input, command_words
 from loggos.ui.formatting import counted
 from loggos.ui.request import Request
 
+DiscardInput = Annotated[bool, Input("Discard data", "Files that its replicas have written outside volumes are deleted")]
+
+
+def discard_words(discard: bool) -> list[str]:
+    """Return the option with which a command ends replicas that have data outside their volumes."""
+    return ["--discard-data"] if discard else []
+
 
 class _OnWorkload(Action, frozen=True):
     name: str
@@ -27,12 +34,13 @@ class Scale(_OnWorkload, frozen=True):
         msgspec.Meta(ge=0),
         Input("Replicas", "An application keeps this unless its file names a count. Elsewhere, apply resets it"),
     ]
+    discard: DiscardInput = False
 
     def command(self) -> list[str]:
-        return ["fleet", "scale", self.name, str(self.replicas)]
+        return ["fleet", "scale", self.name, str(self.replicas), *discard_words(self.discard)]
 
     def run(self, request: Request) -> Done:
-        result = request.clients.change_fleet(FLEET_SCALE(name=self.name, replicas=self.replicas))
+        result = request.clients.change_fleet(FLEET_SCALE(name=self.name, replicas=self.replicas, may_discard=self.discard))
         caveat = " It scales by itself, so this may not last." if result["autoscales"] else ""
         return Done(f"Scaled {self.name} from {result['before']} to {counted(self.replicas, 'replica')}.{caveat}")
 
@@ -55,14 +63,17 @@ class Revert(_OnWorkload, frozen=True):
     old_secrets: OldSecrets = False
     old_access: OldAccess = False
     current_access: CurrentAccess = False
+    discard: DiscardInput = False
 
     def command(self) -> list[str]:
         flags = {"old_secrets": self.old_secrets, "old_access": self.old_access, "current_access": self.current_access}
-        return command_words("fleet revert", [self.name, str(self.revision)], **flags)
+        return command_words("fleet revert", [self.name, str(self.revision)], **flags, discard_data=self.discard)
 
     def run(self, request: Request) -> Done:
         access = chosen_access(old=self.old_access, current=self.current_access)
-        call = FLEET_REVERT(name=self.name, revision=self.revision, old_secrets=self.old_secrets, access=access)
+        call = FLEET_REVERT(
+            name=self.name, revision=self.revision, old_secrets=self.old_secrets, access=access, may_discard=self.discard
+        )
         result = request.clients.change_fleet(call)
         return Done(f"Reverted {self.name} to revision {self.revision}. {describe_kept(result.not_reverted)}".strip())
 
@@ -73,18 +84,19 @@ class Restart(_OnWorkload, frozen=True):
     TITLE = "Restart {name}"
     BUTTON = "Restart"
     WARNING = "The replicas of {name} are replaced, one at a time"
+    discard: DiscardInput = False
 
     def command(self) -> list[str]:
-        return ["fleet", "restart", self.name]
+        return ["fleet", "restart", self.name, *discard_words(self.discard)]
 
     def run(self, request: Request) -> Done:
-        return restart(request, self.name)
+        return restart(request, self.name, may_discard=self.discard)
 
 
-def restart(request: Request, target: str) -> Done:
+def restart(request: Request, target: str, *, may_discard: bool) -> Done:
     """Restart a service, or with "APP." all services of an application."""
     with request.clients.fleet() as fleet:
-        replaced = fleet.send_through_election(FLEET_RESTART(target=target))
+        replaced = fleet.send_through_election(FLEET_RESTART(target=target, may_discard=may_discard))
     return Done(f"Restarting {counted(sum(map(len, replaced.values())), 'replica')} of {target.removesuffix('.')}.")
 
 
@@ -95,13 +107,14 @@ class Stop(_OnWorkload, frozen=True):
     BUTTON = "Stop"
     WARNING = "All tasks of {name} end, and no more are started until you start or apply it again"
     remove: Annotated[bool, Input("Also remove it", "Its revisions, events and logs are lost")] = False
+    discard: DiscardInput = False
     list_page: Literal["/services", "/tasks"] = "/services"
 
     def command(self) -> list[str]:
-        return ["fleet", "stop", self.name, *(["--remove"] if self.remove else [])]
+        return ["fleet", "stop", self.name, *(["--remove"] if self.remove else []), *discard_words(self.discard)]
 
     def run(self, request: Request) -> Done:
-        request.clients.change_fleet(FLEET_STOP(name=self.name, is_removed=self.remove))
+        request.clients.change_fleet(FLEET_STOP(name=self.name, is_removed=self.remove, may_discard=self.discard))
         return Done(f"Removing {self.name}.", self.list_page) if self.remove else Done(f"Stopping {self.name}.")
 
 

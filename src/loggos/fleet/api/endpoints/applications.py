@@ -60,6 +60,7 @@ class RevertTo(RevertOptions, frozen=True):
 
     application: str
     release: int = 0
+    may_discard: bool = False  # whether replicas may end although they have data outside their volumes
 
     @property
     def name(self) -> str:
@@ -68,9 +69,10 @@ class RevertTo(RevertOptions, frozen=True):
 
 
 class StopAll(OfApplication, frozen=True):
-    """Stops an application. With `is_removed`, its releases and secrets are dropped too."""
+    """Stops an application. With `is_removed`, its releases are dropped too."""
 
     is_removed: bool = False
+    may_discard: bool = False  # whether replicas may end although they have data outside their volumes
 
 
 _OPTIONAL_RELEASE: Final = cast(type[ReleaseView | None], ReleaseView | None)  # for mypy, a union is no `type`

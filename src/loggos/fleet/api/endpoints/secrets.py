@@ -17,11 +17,20 @@ class Name(Arguments, frozen=True):
     name: str
 
 
+class Removal(Name, frozen=True):
+    """The name of a secret that is to be removed."""
+
+    may_discard: bool = False  # whether replicas may end although they have data outside their volumes
+
+
 class Value(Name, frozen=True):
     """The name of a secret and its value, which is Base64 in JSON."""
 
     value: bytes
     is_temporary: bool = False  # whether the secret is dropped with the last workload that receives it
+    may_replace: bool = False  # whether to overwrite a generated value
+    may_displace: bool = False  # whether a secret may take the place of a variable that `uses`, a bucket or a volume supplies
+    may_discard: bool = False  # whether replicas may end although they have data outside their volumes
 
     def __repr__(self) -> str:
         return f"Value({self.name!r})"
@@ -33,6 +42,9 @@ class Changes(Arguments, frozen=True):
     application: str
     values: dict[str, bytes] = {}
     removed: tuple[str, ...] = ()
+    may_replace: bool = False  # whether to overwrite generated values
+    may_displace: bool = False  # whether a secret may take the place of a variable that `uses`, a bucket or a volume supplies
+    may_discard: bool = False  # whether replicas may end although they have data outside their volumes
 
     def __repr__(self) -> str:
         return f"Changes({self.application!r})"
@@ -75,6 +87,8 @@ class ChangedSecrets(TypedDict):
     release: int  # the release that delivers the change, or 0
     is_deployed: bool  # whether the application has any release
     is_stopped: NotRequired[bool]  # whether the application is stopped; servers of feature level 6 leave this out
+    supplied: NotRequired[dict[str, str]]  # the given names that were not set, each with what supplies that variable
+    withheld: NotRequired[list[str]]  # the names that were set, and that a workload still does not inherit
 
 
 class RemovedSecret(TypedDict):
@@ -86,4 +100,4 @@ class RemovedSecret(TypedDict):
 SECRET_SET: Final = Endpoint("secret.set", FleetRight.DEPLOY, Value, SecretView, level=5)
 SECRET_CHANGE: Final = Endpoint("secret.change", FleetRight.DEPLOY, Changes, ChangedSecrets, level=6)
 SECRET_LIST: Final = Endpoint("secret.list", FleetRight.VIEW, Arguments, SecretListing, level=5)
-SECRET_REMOVE: Final = Endpoint("secret.remove", FleetRight.SUBMIT, Name, RemovedSecret, level=5)
+SECRET_REMOVE: Final = Endpoint("secret.remove", FleetRight.SUBMIT, Removal, RemovedSecret, level=5)

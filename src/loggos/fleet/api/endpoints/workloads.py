@@ -58,6 +58,7 @@ class Submit(Arguments, frozen=True):
     pages: Pages | None = None  # the application's own maintenance page and error page
     default_replicas: tuple[str, ...] = ()  # the databases whose number of replicas the cluster chooses
     is_separated: bool = False  # the client has checked that the environment inherits no access from its base
+    may_discard: bool = False  # whether replicas may end although they have data outside their volumes
 
 
 class ListWorkloads(Arguments, frozen=True):
@@ -72,6 +73,7 @@ class SetReplicas(Named, frozen=True):
     """Sets a service's number of replicas."""
 
     replicas: Annotated[int, msgspec.Meta(ge=0)]
+    may_discard: bool = False  # whether replicas may end although they have data outside their volumes
 
 
 class RevertTo(RevertOptions, frozen=True):
@@ -79,18 +81,21 @@ class RevertTo(RevertOptions, frozen=True):
 
     name: str
     revision: int = 0
+    may_discard: bool = False  # whether replicas may end although they have data outside their volumes
 
 
 class StopWorkload(Named, frozen=True):
     """Stops a workload. With `is_removed`, its history is dropped too."""
 
     is_removed: bool = False
+    may_discard: bool = False  # whether replicas may end although they have data outside their volumes
 
 
 class RestartTarget(Arguments, frozen=True):
     """Names a service or an application."""
 
     target: str
+    may_discard: bool = False  # whether replicas may end although they have data outside their volumes
 
 
 class Check(Arguments, frozen=True):

@@ -20,7 +20,7 @@ from loggos.fleet.managed.names import PROXY
 from loggos.fleet.managed.registry import proxy_among
 from loggos.fleet.rules.releases import owned_names, owners_term, secrets_to_restore, specs_of
 from loggos.fleet.specs.bounds import APPLICATIONS_MAX, PROJECT_BYTES_MAX
-from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.specs.levels import KEPT_DATA_LEVEL, RELEASES_LEVEL
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.applications import (
     Application,
@@ -189,7 +189,9 @@ class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
         application = self._require_application(command.name)
         name = application.name
         is_removed = command.is_removed or application.is_removed
-        secrets = self.secrets_of(name) if is_removed and not application.is_removed else {}
+        # The data that a removal leaves may be useless without the secrets, so only a destruction deletes them.
+        drops_secrets = is_removed and not application.is_removed and stamps.level < KEPT_DATA_LEVEL
+        secrets = self.secrets_of(name) if drops_secrets else {}
         self._require_unreceived(secrets)
         for secret in secrets:
             self._select_secret(secret, 0)
@@ -210,5 +212,8 @@ class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
         self._drop_outdated_choices(name, ())
         trim_artifacts(self)
         self.applications.drop(name)
+        owner = self.owners.get(prefix_of(name))
+        if owner is not None and stamps.level >= KEPT_DATA_LEVEL:
+            self.owners.put(replace(owner, guards_secrets=True))
         self._disown(prefix_of(name))
         return 0

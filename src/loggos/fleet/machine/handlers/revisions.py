@@ -13,6 +13,7 @@ from loggos.fleet.rules.volume_backups import differs_only_in_backups, is_undeci
 from loggos.fleet.specs.bounds import REVISIONS_KEPT, clipped
 from loggos.fleet.specs.levels import VOLUME_BACKUP_LEVEL
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.applications import scope_of
 from loggos.fleet.state.commands import CONDITIONS_LEVEL
 from loggos.fleet.state.table_rows import Revision, RolloutState, Run, RunState, Workload
 from loggos.fleet.state.tables import FleetTables
@@ -64,8 +65,11 @@ class RevisionSteps(FleetTables):
             self.secrets.put(replace(self.secrets[key], is_retired=key[1] > version))
 
     def _disown(self, name: str) -> None:
-        """Drop the owner of a workload or of an application's prefix, unless volumes remain that it has to guard."""
-        if name in self.owners and not self.has_volumes(name):
+        """Drop the owner of a workload or of an application's prefix, unless volumes or secrets remain that it has to guard."""
+        owner = self.owners.get(name)
+        if owner is None or self.has_volumes(name):
+            return
+        if not (owner.guards_secrets and self.secrets_of(scope_of(name))):
             self.owners.drop(name)
 
     def _chosen_replicas(self, spec: WorkloadSpec, otherwise: int) -> int:

@@ -1,0 +1,45 @@
+"""Declares the API endpoints that list and read the data which a replica has written outside its volumes."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+from loggos.fleet.api.endpoints.workloads import Named
+from loggos.protocols.api.endpoint import Endpoint
+from loggos.protocols.api.rights import FleetRight
+
+
+class ListWritten(Named, frozen=True):
+    """Asks for the paths that sort after `after`, of one of the service's replicas."""
+
+    task: int
+    after: bytes = b""
+
+
+class WrittenPage(msgspec.Struct, frozen=True):
+    """The next paths in order, or none at the end. `databases` are those among them that are SQLite's."""
+
+    paths: tuple[bytes, ...] = ()
+    databases: tuple[bytes, ...] = ()
+
+
+class ReadWritten(Named, frozen=True):
+    """Asks for the content of a replica's file from `offset` on."""
+
+    task: int
+    path: bytes
+    offset: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)] = 0
+
+
+class Chunk(msgspec.Struct, frozen=True):
+    """A part of a file."""
+
+    data: bytes
+    exists: bool
+    is_last: bool
+
+
+FLEET_WRITTEN: Final = Endpoint("fleet.written", FleetRight.EXEC, ListWritten, WrittenPage, level=9)
+FLEET_READ_WRITTEN: Final = Endpoint("fleet.read_written", FleetRight.EXEC, ReadWritten, Chunk, level=9)

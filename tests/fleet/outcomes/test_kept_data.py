@@ -1,0 +1,138 @@
+"""No command discards an application's data or secrets in passing, on a real node."""
+
+import json
+import shlex
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from loggos.client.admin_api import AdminError
+from tests.fleet.outcomes.test_first_release import Project, needs_redis
+from tests.fleet.running import running_fleet
+from tests.waiting import wait_for
+
+pytestmark = pytest.mark.process
+SQLITE = 'env = {{ TITLE = "{}", DATABASE = "notes.db" }}'
+ON_A_VOLUME = """volumes = ["data"]
+env = { TITLE = "c", DATABASE = "${LOGGOS_VOLUME_DATA}/notes.db", DATA = "${LOGGOS_VOLUME_DATA}" }"""
+
+
+@pytest.fixture(scope="module")
+def fleet():
+    with running_fleet(1) as running:
+        running.command_s = 400
+        yield running
+
+
+def run(project, command, code=0):
+    done = project.fleet.cli(*shlex.split(command), cwd=project.folder, check=False)
+    assert done.returncode == code, done
+    return " ".join(f"{done.stdout} {done.stderr}".split())
+
+
+def variable(project, name):
+    return run(project, f"fleet exec {project.name}.web -- printenv {name}")
+
+
+def test_no_command_ends_a_replica_with_data_and_the_printed_steps_keep_it(fleet, tmp_path):
+    project = Project(fleet, tmp_path / "code", "diary")
+    run(project, "secret set KEY --app diary --generate")
+    project.apply('env.TITLE = "first"')
+    project.apply(SQLITE.format("a"))
+    project.visit("/upload").raise_for_status()
+    (tmp_path / "values").write_text("OTHER=1")
+    assert "unchanged" in project.apply(SQLITE.format("a"))
+    refusals = [project.apply(SQLITE.format("b"), code=1)]
+    for command in (
+        "fleet revert diary",
+        "fleet restart diary",
+        "fleet scale diary.web 0",
+        "fleet stop diary",
+        "fleet stop diary.web",
+        "fleet stop diary --remove --yes",
+        "secret set OTHER --app diary --generate",
+        "secret set diary.OTHER --generate",
+        "secret import ../values --app diary",
+        "secret rm KEY --app diary --yes",
+        "secret rm diary.KEY --yes",
+    ):
+        refusals.append(run(project, command, code=1))
+    for refusal in refusals:
+        assert "the SQLite database notes.db, and photo.jpg" in refusal and "`loggos fleet save diary.web FOLDER`" in refusal
+    with pytest.raises(AdminError, match="would delete data outside volumes"):
+        fleet.call("fleet.restart", target="diary.web")
+    assert project.visit("/").text == "photo"
+
+    steps = run(project, "fleet save diary.web ../saved")
+    with closing(sqlite3.connect(tmp_path / "saved/notes.db")) as database:
+        assert database.execute("SELECT name FROM sqlite_master").fetchall() == [("notes",)]
+    project.apply(ON_A_VOLUME, options=("--discard-data",))
+    assert project.visit("/").text == "c"
+    run(project, steps.partition("3. loggos ")[2] + " --yes")
+    wait_for(lambda: project.visit("/").text == "photo", "the photo on the volume")
+    run(project, "fleet restart diary")
+    assert project.visit("/").text == "photo"
+
+
+def test_files_that_are_declared_disposable_stop_nothing(fleet, tmp_path):
+    project = Project(fleet, tmp_path, "scratch")
+    project.apply(SQLITE.format("a"))
+    project.visit("/upload").raise_for_status()
+    refusal = project.apply(SQLITE.format("b") + '\ndisposable = ["*.db"]', code=1)
+    assert "photo.jpg" in refusal and "notes.db" not in refusal
+    assert "outside a volume" not in project.apply(SQLITE.format("b") + '\ndisposable = ["*.db", "photo.jpg"]')
+    run(project, "fleet stop scratch")
+
+
+def test_secrets_outlast_a_removal_until_the_application_is_destroyed(fleet, tmp_path):
+    project = Project(fleet, tmp_path / "own", "vault")
+    run(project, "secret set KEY --app vault --generate")
+    project.apply(ON_A_VOLUME)
+    key = variable(project, "KEY")
+    (tmp_path / "values").write_text("KEY=development")
+    for command in "set KEY --app vault --generate", "set vault.KEY --generate", "import ../values --app vault":
+        assert "vault.KEY has a generated value" in run(project, f"secret {command}", code=1)
+    for command in "secret rm KEY --app vault", "fleet stop vault --remove":
+        assert "add --yes" in run(project, command, code=2)
+    run(project, "fleet stop vault --remove --yes")
+    project.apply(ON_A_VOLUME)
+    assert variable(project, "KEY") == key
+    run(project, "secret import ../values --app vault --replace")
+    assert variable(project, "KEY") == "development"
+
+    run(project, "fleet stop vault --remove --yes")
+    run(project, "volume rm vault --yes")
+    wait_for(lambda: not fleet.call("volume.list", target="vault")["volumes"], "the end of the volume")
+    stranger = tmp_path / "stranger"
+    stranger.mkdir()
+    (stranger / "fleet.toml").write_text('[application]\nname = "vault"\n[service.other]\ncommand = "sleep 600"')
+    assert "each secret that the application vault has left" in run(project, "fleet apply ../stranger", code=2)
+    run(project, "fleet destroy vault --confirm vault")
+    assert json.loads(run(project, "secret ls --app vault --json"))["secrets"] == []
+
+
+@needs_redis
+def test_what_uses_supplies_wins_whether_the_import_comes_first_or_last(fleet, tmp_path):
+    project = Project(fleet, tmp_path, "shop")
+    settings = (
+        'uses = ["cache"]\nbucket = "shop-files"\nenv = { TITLE = "a", BROKER = "${REDIS_URL}" }\n[redis.cache]\nreplicas = 1'
+    )
+    (tmp_path / "first.txt").write_text("REDIS_URL=redis://mine\nAWS_ACCESS_KEY_ID=mine\nCOLOUR=blue")
+    (tmp_path / "last.txt").write_text("BROKER=redis://mine\nCACHE_PASSWORD=mine\nCOLOUR=red")
+    run(project, "secret import first.txt --app shop")
+    said = project.apply(settings)
+    assert "gets REDIS_URL from shop.cache, and not from the secret" in said and "first.txt is not uploaded" in said
+    assert "BROKER was left out, because it comes from shop.cache" in run(project, "secret import last.txt --app shop")
+    values = variable(project, "COLOUR REDIS_URL BROKER CACHE_PASSWORD AWS_ACCESS_KEY_ID")
+    assert values.startswith("red redis") and "mine" not in values
+    assert "--replace" in run(project, "secret set BROKER --app shop --file last.txt", code=1)
+
+    # The owner's explicit choice is also the state that a cluster of 0.24.0 can be in.
+    (tmp_path / "url").write_text("redis://mine")
+    run(project, "secret set BROKER --app shop --file url --replace")
+    project.apply(settings)
+    assert variable(project, "BROKER") == "redis://mine"
+    wait_for(lambda: "loggos secret rm BROKER" in " ".join(fleet.cli("status", check=False).stdout.split()), "the problem")
+    run(project, "secret rm BROKER --app shop --yes")
+    assert "mine" not in variable(project, "BROKER")
