@@ -113,7 +113,7 @@ class ApplicationApi:
             require_rights_to_run(self._context, call, revision)
         for secret in plan.secrets:
             require_submit(self._context, call, secret, f"revert the secret {secret}")
-        ended = ended_by_revert(machine, name, [revision.spec for revision in plan.revisions])
+        ended = ended_by_revert(machine, name, plan.specs)
         await require_nothing_lost(self._context, call, ended, may_discard=arguments.may_discard)
         number = await commit(self._context, release_command(machine, name, plan, call.principal.name, self._context.log.level))
         details = {"application": name, "release": plan.number, **restored_security(arguments)}
