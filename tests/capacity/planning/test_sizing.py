@@ -93,7 +93,7 @@ def test_real_tasks_are_measured(fleet):
         plan = json.loads(fleet.cli("plan", "make", "--cluster", fleet.hosts, "--json", check=False).stdout)
     finally:
         for spec in (brief, killed, *specs):
-            fleet.stop(spec.name)
+            fleet.call("fleet.stop", name=spec.name, may_discard=True)
     sizes = {each["workload"]: each for each in plan["sizes"]}
     assert (sizes["killed"]["oom_kills"], sizes["killed"]["recommended_memory_mib"]) == (1, 128)
     assert sizes["brief"]["peak_memory_mib"] < 140

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from loggos.base.errors import LoggosError
 from loggos.fleet.agent.calls import Routes, require
-from loggos.fleet.machine.volume_copies import copy_path, spec_of_volume
+from loggos.fleet.machine.volume_copies import copy_path, declaration_of
 from loggos.fleet.managed.registry import is_database
 from loggos.fleet.volumes.endpoints import VOLUME_IMPORT, ImportVolume
 from loggos.node.api import ApiError, Call, route_table, serve
@@ -36,14 +36,15 @@ class VolumeImport:
         if volume is None:
             raise ApiError("the volume was deleted meanwhile: see `loggos volume ls`", 404)
         require(self._agent.access, call, FleetRight.SUBMIT, volume.workload)
-        spec = spec_of_volume(machine, volume)
-        if spec is None or is_database(spec):
+        declaration = declaration_of(machine, volume)
+        if declaration is None or is_database(declaration[0]):
             raise ApiError(f"{volume.label} belongs to a database or a removed service: name the volume of a service", 409)
+        now_ms = self._agent.env.clock.wall_ms()
 
         def copy(archives: StoredArchives) -> None:
             with tempfile.NamedTemporaryFile(dir=self._directory) as file:
                 archives.get_file(archive_path(arguments.sha256), Path(file.name))
-                archives.put_file(copy_path(volume), Path(file.name))
+                archives.put_copy(copy_path(volume), Path(file.name), now_ms)
 
         try:
             is_allowed = await self._rights.may_run(call.principal, arguments.sha256)
