@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from loggos.fleet.api.workloads import WorkloadApi
+from loggos.fleet.outcomes.replicas import Inspection
 from loggos.fleet.specs.workloads import SecretRef
 from loggos.fleet.state.commands import Apply, SetSecret, StartRun
 from loggos.node.api import ApiError, Call
@@ -27,10 +28,15 @@ def call(world, principal, route, **arguments):
     async def propose(command):
         return world.propose(command)
 
+    async def ask(*_):
+        return Inspection()  # No replica has written data outside its volumes.
+
     access = World().access
     log = SimpleNamespace(leader=1, level=world.level)
     env = SimpleNamespace(clock=SimpleNamespace(wall_ms=lambda: fleet.WALL_MS + world.now_ms))
-    context = SimpleNamespace(machine=world.machine, access=access, log=log, env=env, propose=propose, answer=lambda *_: None)
+    context = SimpleNamespace(
+        machine=world.machine, access=access, log=log, env=env, propose=propose, ask=ask, answer=lambda *_: None
+    )
     _, kind, handler = WorkloadApi(context).routes[route]
     return asyncio.run(handler(Call(principal, CLIENT), msgspec.convert(msgspec.to_builtins(arguments), kind)))
 

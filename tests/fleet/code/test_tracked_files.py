@@ -34,7 +34,8 @@ def test_a_loggosignore_leaves_out_a_tracked_file_without_a_note(tmp_path):
 @pytest.mark.parametrize("ignored", ["", ".env*"])
 def test_a_tracked_file_that_is_held_back_is_named_with_a_remedy_that_works(tmp_path, ignored):
     tracked = {".gitignore": ignored, "web/.env.production": "", "__pycache__/a.pyc": ""}
-    names, (note,) = listed(tmp_path, tracked, [".env"])
+    names, (*untracked, note) = listed(tmp_path, tracked, [".env"])
+    assert [each.split(". ")[0] for each in untracked] == ([] if ignored else ["Note: .env is not uploaded"])
     assert names == [] and "web/.env.production is committed, but not uploaded" in note
     line = note.split("add the line ")[1].split()[0]
     assert listed(tmp_path, {".loggosignore": line})[0] == ["web/.env.production"]
