@@ -69,7 +69,7 @@ def apply(
     expires: ExpiresOption = None,
     discard_data: DiscardOption = False,
     allow_stale: Annotated[bool, Option("--allow-stale", help="Apply a checkout that lacks the running commit")] = False,
-    yes: Annotated[bool, Option("--yes", help="Ask nothing: refuse a checkout that lacks the running commit")] = False,
+    yes: YesOption = False,
 ) -> None:
     """Deploy the services, tasks and queues of a fleet file.
 
@@ -79,6 +79,8 @@ def apply(
 
     An application's file is one release: its release command runs first, all services are reverted if one fails, and the
     application's workloads that the file does not name are removed. --env and --preview deploy a separate application.
+
+    A checkout that lacks the running commit is refused. On a terminal it asks instead, unless you add --yes.
 
     Example: loggos fleet apply fleet.toml
     """
@@ -100,6 +102,9 @@ def apply(
             read, api, vendor=vendor, rebuild=rebuild, report=report, is_dry_run=dry_run, checks_syntax=is_first
         )
         if read.application:
+            latest = running_release(api, read.application)
+            if latest is not None and (running is None or latest.commit != running.commit):  # released during the upload
+                check_history(read, latest, is_allowed=allow_stale or dry_run, may_ask=not yes)
             _warn_of_hidden_variables(api, read)
             claim = msgspec.structs.replace(claim, commit=commit_of(read, warn))
         release_file(api, read, specs, claim, options, is_dry_run=dry_run)
