@@ -158,6 +158,16 @@ def test_a_variable_in_the_requirements_stays_a_variable(machines: Machines, tex
     assert PASSWORD not in f"{archive}{machines.lines}{refused.value}{(machines.folder / 'loggos.lock').read_text()}"
 
 
+def test_a_password_in_the_requirements_is_not_uploaded(machines: Machines) -> None:
+    machines.publish("tiny", "1.0", index="team")
+    url = machines.url.replace("//", f"//me:{PASSWORD}@") + "/team"
+    with pytest.raises(InputError, match="has a password") as refused:
+        machines.pack({"requirements.txt": f"--extra-index-url {url}\ntiny"})
+    assert PASSWORD not in str(refused.value)
+    archive = machines.pack({"requirements.txt": f"--extra-index-url {url}\ntiny".replace(PASSWORD, "${TOKEN}")}, TOKEN=PASSWORD)
+    assert PASSWORD.encode() not in archive
+
+
 @pytest.mark.parametrize("settings", ['override-dependencies = ["tiny>0"]', 'no-index = true\nfind-links = ["../public/tiny"]'])
 def test_a_uv_lock_is_kept_exactly_until_it_is_stale(machines: Machines, settings: str) -> None:
     machines.publish("tiny", "1.0")

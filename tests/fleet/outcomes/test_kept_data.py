@@ -3,6 +3,7 @@
 import json
 import shlex
 import sqlite3
+import sys
 from contextlib import closing
 
 import pytest
@@ -73,6 +74,38 @@ def test_no_command_ends_a_replica_with_data_and_the_printed_steps_keep_it(fleet
     wait_for(lambda: project.visit("/").text == "photo", "the photo on the volume")
     run(project, "fleet restart diary")
     assert project.visit("/").text == "photo"
+
+
+WRITER = """
+import os, pathlib, sqlite3, time
+while not os.path.exists({signal!r}):
+    time.sleep(0.05)
+os.mkdir("media")
+for number in range(1500):
+    pathlib.Path("media", f"{{number:060}}").write_text(str(number))
+database = sqlite3.connect("busy.db", isolation_level=None)
+database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE notes AS SELECT zeroblob(300000) AS text")
+print("written")
+time.sleep(600)
+"""
+
+
+def test_a_copy_has_all_files_and_what_is_only_in_the_wal_and_is_not_uploaded(fleet, tmp_path):
+    project = Project(fleet, tmp_path / "code", "busy")
+    (project.folder / "writer.py").write_text(WRITER.format(signal=str(tmp_path / "write")))
+    settings = f'env.TITLE = "a"\n[service.writer]\ncommand = "{sys.executable} writer.py"\nhealthy_after = "100ms"'
+    project.apply(settings)
+    (tmp_path / "write").touch()
+    wait_for(lambda: "written" in run(project, "fleet logs busy.writer"), "the data")
+    assert "Saved 1501 files" in run(project, "fleet save busy.writer saved").replace(",", "")
+    saved = project.folder / "saved"
+    assert sorted(path.name for path in saved.iterdir()) == ["busy.db", "media"]
+    assert sorted(int(path.read_text()) for path in (saved / "media").iterdir()) == list(range(1500))
+    with closing(sqlite3.connect(saved / "busy.db")) as database:
+        assert database.execute("SELECT length(text) FROM notes").fetchall() == [(300_000,)]
+    assert "is not empty" in run(project, "fleet save busy.writer saved", code=2)
+    said = project.apply(settings)
+    assert "saved is not uploaded" in said and "busy.writer: unchanged" in said
 
 
 def test_files_that_are_declared_disposable_stop_nothing(fleet, tmp_path):

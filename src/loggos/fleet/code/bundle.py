@@ -53,7 +53,8 @@ class Bundler:
         if not (lock.pins or lock.python or lock.is_isolated):
             return list(members), ""
         if re.search(r"https?://[^/\s:]*:[^/\s$]+@", lock.text()):
-            self.report("Note: a URL in the requirements has a password, which is uploaded: write ${NAME}, and set a secret")
+            advice = "write ${TOKEN} in its place, also in any lock file, export TOKEN, and set the secret UV_INDEX_TOKEN"
+            raise InputError(f"a URL in the requirements has a password, which would be uploaded with the code: {advice}")
         (scratch / LOCK_NAME).write_bytes(lock.text().encode())
         return [*files.values(), Member(LOCK_NAME, scratch / LOCK_NAME)], file_digest(scratch / LOCK_NAME)
 

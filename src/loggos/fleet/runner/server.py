@@ -323,7 +323,7 @@ class Server:
             case "folder_sizes":
                 result = self._supervisor.folder_sizes.advance(int(request["device"]))
             case "written_files" | "read_written":
-                result = self._handle_written(call, request)
+                result = self._handle_written(request)
             case "container_support":
                 result = asdict(self._supervisor.container_support())
             case "relay":
@@ -345,9 +345,9 @@ class Server:
                 return {"error": f"{UNKNOWN_CALL} {unknown!r}: restart it, as `loggos restart` does"}
         return {"result": result}
 
-    def _handle_written(self, call: str, request: Message) -> object:
+    def _handle_written(self, request: Message) -> object:
         task = int(request["task"])
-        if call == "read_written":
+        if request["call"] == "read_written":
             data = self._supervisor.read_written(task, str(request["path"]), int(request["offset"]), int(request["size_bytes"]))
             return None if data is None else base64.b64encode(data).decode()
         disposable = tuple(map(str, request.get("disposable", ())))
