@@ -7,7 +7,7 @@ import pytest
 
 from loggos.fleet.outcomes.first_readiness import FirstReadiness
 from loggos.fleet.state.table_rows import Task
-from tests.fleet.world import service
+from tests.fleet.machine.world import service
 
 HOUR_S = 3_600
 SPEC = service("web")
