@@ -85,7 +85,7 @@ class Recovery:
         attempt = self._attempt
         if attempt is None and monotonic() >= self._retry_s:
             self._is_cancelled.clear()
-            self._attempt = asyncio.ensure_future(asyncio.to_thread(self._fetch, instance))
+            self._attempt = asyncio.get_running_loop().run_in_executor(None, self._fetch, instance)
         if attempt is None or not attempt.done():
             if self._download.exists():
                 return f"Replica {instance.own.replica} is recovering the data from /{archive_bucket(instance.name)}."

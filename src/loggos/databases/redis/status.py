@@ -95,8 +95,9 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
         state = "starting"
     obstacles = (report.obstacle for report in reports.values() if report.obstacle and state == "down")
     findings = list(_findings(name, primary, reports))
-    if primary and (finding := archive_finding(fleet.spec_of(workload), primary, wall_ms)):
-        findings.append(finding)
+    unarchived = archive_finding(fleet.spec_of(workload), primary, wall_ms) if primary else None
+    if unarchived:
+        findings.append(unarchived)
     return replace(
         status,
         state=state,
