@@ -7,13 +7,17 @@ import shutil
 import subprocess
 import tarfile
 
+import fsspec
 import pytest
 
+from loggos.backups.offsite.first_copies import RETRY_S, FirstCopies
+from loggos.base.errors import LoggosError
 from loggos.fleet.volumes.archive import unpack
 from loggos.fleet.volumes.file_states import Scanner
 from loggos.fleet.volumes.packer import pack
 from tests.backups.test_restored_fleet import PASSPHRASE, admin, running
-from tests.cli.kit import loggos
+from tests.cli.kit import LOGGOS, environment, loggos
+from tests.fleet.volumes.kit import SHOP, orders
 from tests.waiting import wait_for
 
 FLEET = """
@@ -122,3 +126,70 @@ def test_a_busy_volume_is_complete_by_the_file_that_its_command_writes(tmp_path)
         done = fleet.cli("backup", str(tmp_path / "backups"), "--json", check=False)
         assert done.returncode == 1 and "'absent' of backup_paths" in json.loads(done.stdout)["warnings"][0]
         fleet.cli("volume", "restore", "diary/0", "--yes")  # from the earlier copy
+
+
+def test_a_first_copy_that_fails_is_tried_again_ever_later():
+    calls = []
+    now_s = 0.0
+
+    def copy(name):
+        calls.append((name, now_s))
+        raise LoggosError("its node is down")
+
+    copies = FirstCopies(copy, lambda: now_s)
+    for now_s in (0, 1, RETRY_S - 1, RETRY_S, 2 * RETRY_S, 3 * RETRY_S):  # noqa: B007 (the clock reads it)
+        copies.tick(["web"])
+        copies.thread.join()
+    assert calls == [("web", 0), ("web", RETRY_S), ("web", 3 * RETRY_S)]
+
+
+SITE = """
+[application]
+name = "shop"
+
+[service.web]
+command = "cd $LOGGOS_VOLUME_DATA; [ -e log ] && exec sleep 600; exec python {program} WAL NORMAL ''"
+code = false
+cpu = 0.01
+healthy_after = "0s"
+volumes.data = {{}}
+volumes.still = {{}}
+volumes.cache = {{ backup = {cache} }}
+"""
+
+
+@pytest.mark.process
+def test_a_busy_service_that_is_deployed_after_the_schedule_is_backed_up_by_default(tmp_path):
+    url = str(tmp_path / "backups")
+    (tmp_path / "shop.py").write_text(SHOP)
+    write = lambda cache: (tmp_path / "fleet.toml").write_text(SITE.format(program=tmp_path / "shop.py", cache=cache))
+    omission = "the volume shop.web/0/cache (backup = false)"
+    with running(tmp_path / "data", **PASSPHRASE) as fleet:
+        files = lambda: fsspec.filesystem("loggos", profile=str(tmp_path / "data/admin.profile"), skip_instance_cache=True)
+        copies = lambda: {each["name"].split("-")[2]: each for each in files().ls("/fleet/volumes", detail=True)}
+        fleet.cli("backup", "schedule", url)
+        write("true")
+        fleet.cli("fleet", "apply", cwd=tmp_path)
+        wait_for(lambda: files().exists("/fleet/volumes") and {"data", "still", "cache"} <= copies().keys(), "the first copies")
+        [replica] = fleet.ready("shop.web")
+        write("false")
+        assert "updated" in fleet.cli("fleet", "apply", cwd=tmp_path).stdout
+        assert fleet.ready("shop.web")[0]["id"] == replica["id"]
+
+        before = copies()
+        assert omission in json.loads(fleet.cli("backup", url, "--json").stdout)["left_out"]
+        after = copies()
+        assert after["still"]["ino"] == before["still"]["ino"] and after["data"]["ino"] != before["data"]["ino"]
+        assert after["still"]["mtime"] > before["still"]["mtime"]
+        for words in (), ("schedule", "run"), ("schedule", "show"), ("ls", url), (url,), ("--json",):
+            assert omission in fleet.cli("backup", *words).stdout, words
+        assert "volume_not_backed_up" not in fleet.cli("status", "--json", check=False).stdout
+    restoring = [*LOGGOS, "restore", url, f"--data={tmp_path / 'restored'}", "--nodes=1"]
+    said = subprocess.run(restoring, env=environment(**PASSPHRASE), capture_output=True, text=True, check=True)
+    assert omission in " ".join(said.stderr.split())
+    with running(tmp_path / "restored") as fleet:
+        fleet.cli("volume", "rm", "shop.web/0/cache", "--start-empty", "--yes")
+        fleet.ready("shop.web")
+        (volume,) = (tmp_path / "restored").rglob("shop.web-0-data-*")
+        found = orders(volume / "shop #1?.data")
+        assert found and all((volume / f"uploads/{each}").exists() for each in found)

@@ -84,10 +84,10 @@ class Begun(msgspec.Struct, frozen=True):
     leaders: list[int]
     offline: list[str]
     offers_keys: bool = False  # whether this client may call backup/keys
-    omits_logs: bool = False  # whether the cluster has topics with applications' logs
     cluster_id: int = 0
     nodes: tuple[str, ...] = ()  # their addresses for ZooKeeper clients
     origin: Origin = Origin()
+    omitted_volumes: dict[str, str] | None = None  # as in the manifest
 
 
 class DataRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="read"):

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import groupby, pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
@@ -19,6 +19,7 @@ from loggos.backups.records.endpoints import BACKUP_REPORT, CommandResult
 from loggos.backups.records.schedule import REASON_CHARS_MAX
 from loggos.backups.repository import verify_and_prune
 from loggos.backups.repository.manifest import Manifest
+from loggos.backups.repository.omissions import abridged, left_out_words
 from loggos.backups.repository.outcome import Outcome
 from loggos.backups.repository.verify_and_prune import Verifier
 from loggos.backups.scheduled.client import location_of
@@ -100,6 +101,7 @@ def _summary(manifest: Manifest) -> dict[str, Any]:
         "blocks": len(manifest.blocks),
         "bytes": manifest.size,
         "warnings": list(manifest.outcome.warnings),
+        "left_out": list(manifest.outcome.left_out),
     }
 
 
@@ -117,7 +119,7 @@ def create(
 ) -> None:
     """Back up the running cluster.
 
-    The backup holds everything that was acknowledged before it began, except the logs of tasks. It stores only what the
+    The backup holds what was acknowledged before it began, and the command names what it leaves out. It stores only what the
     earlier backups at URL lack. If a database or volume cannot be saved, the rest is stored, and the exit code is 1.
 
     It is encrypted under a passphrase, for which the command asks if none is given, and includes the key of the secrets.
@@ -146,8 +148,6 @@ def create(
     details = f", of which {format_size(stored_bytes)} had to be stored."
     if repository.has_passphrase:
         details += " It is encrypted."
-    if session.begun.omits_logs:
-        details += " It holds no logs of applications."
     conclude(manifest.outcome, as_json, details)
 
 
@@ -174,6 +174,9 @@ def ls(url: Url, passphrase_file: PassphraseFileOption = None, as_json: JsonOpti
             for each in found
         ]
         show(f"backups of {found[-1]['cluster']}", ["name", "time", "partitions", "blocks", "size"], rows)
+        for phrases, run in groupby(found, key=lambda each: each["left_out"]):
+            first, *later = (each["name"] for each in run)
+            print(f"{first} to {later[-1]} leave" if later else f"{first} leaves", f"out: {left_out_words(phrases)}.")
         for each in found:
             for warning in each["warnings"]:
                 warn(f"{each['name']}: {warning}")
@@ -415,9 +418,10 @@ def reported(step: Literal["backup", "verify", "prune"], url: str, admin: AdminO
 
 
 def _send_report(api: AdminClient, outcome: Outcome | None, result: CommandResult) -> None:
-    if outcome is not None and not outcome.is_complete:
-        with suppress(AdminError):  # A node of release 0.15 or earlier rejects these arguments.
-            with_warning = msgspec.structs.replace(result, name=outcome.name, warning=outcome.warning[:REASON_CHARS_MAX])
-            api.send(BACKUP_REPORT.request(with_warning), timeout_s=_REPORT_TIMEOUT_S)
+    if outcome is not None:
+        result = msgspec.structs.replace(result, name=outcome.name, warning=outcome.warning[:REASON_CHARS_MAX])
+        with suppress(AdminError):  # A node of release 0.24.0 rejects this argument.
+            with_list = msgspec.structs.replace(result, left_out=abridged(outcome.left_out))
+            api.send(BACKUP_REPORT.request(with_list), timeout_s=_REPORT_TIMEOUT_S)
             return
     api.send(BACKUP_REPORT.request(result), timeout_s=_REPORT_TIMEOUT_S)

@@ -22,6 +22,7 @@ from loggos.backups.offsite.drill_health import Protection, failure_remedy, prot
 from loggos.backups.offsite.status import read_losses
 from loggos.backups.records.drills import Drill
 from loggos.backups.records.endpoints import BACKUP_DRILLED
+from loggos.backups.repository.omissions import left_out_words
 from loggos.backups.repository.verify_and_prune import Progress
 from loggos.backups.scheduled.client import ScheduleClient, location_of
 from loggos.base.durations import duration
@@ -166,7 +167,10 @@ def status(admin: AdminOptions, as_json: JsonOption = False) -> None:
     destinations = ScheduleClient(api).destinations()
     rows = read_protections(api)
     if as_json:
-        locations = [{"location": each.status.location, "last_backup_ms": each.complete_ms or None} for each in destinations]
+        locations = [
+            {"location": each.status.location, "last_backup_ms": each.complete_ms or None, "left_out": each.left_out}
+            for each in destinations
+        ]
         print(json.dumps({"locations": locations, "databases": protection_keys(rows)}))
         return
     if not destinations:
@@ -175,6 +179,7 @@ def status(admin: AdminOptions, as_json: JsonOption = False) -> None:
         location = destination.status.location
         if destination.complete_ms:
             print(f"The last backup to {location} is from {format_time(destination.complete_ms)}.")
+            print(f"It leaves out: {left_out_words(destination.left_out)}.")
         else:
             print(f"There is no backup in {location} yet.")
         print_protections([row for row in rows if row.location == location])

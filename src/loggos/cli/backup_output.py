@@ -12,6 +12,7 @@ from typing import Annotated, Final
 from typer import Argument, Exit
 
 from loggos.backups.messages import LOCK_WAIT, BackupError
+from loggos.backups.repository.omissions import left_out_words
 from loggos.backups.repository.outcome import Outcome
 from loggos.base.sizes import format_size
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, situation_of, warn
@@ -44,6 +45,7 @@ def conclude(outcome: Outcome, as_json: bool, details: str = ".") -> None:
     if not as_json:
         verdict = "is complete" if outcome.is_complete else "is stored, but incomplete"
         print(f"Backup {outcome.name} {verdict}: {format_size(outcome.size)}{details}")
+        print(f"It leaves out: {left_out_words(outcome.left_out)}.")
     if not outcome.is_complete:
         raise Exit(ExitCode.FAILED)
 

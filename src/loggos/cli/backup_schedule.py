@@ -14,6 +14,7 @@ from typer import Argument, Option
 from loggos.backups.records.schedule import HOUR_MS, Access, Schedule, Status, Step
 from loggos.backups.records.schedule_folder import mark_folder
 from loggos.backups.records.schedule_health import failed_checks, summarize
+from loggos.backups.repository.omissions import left_out_words
 from loggos.backups.scheduled.client import ScheduleClient, location_of
 from loggos.backups.stores.store import gather_options
 from loggos.base.errors import ConfigError, InputError
@@ -201,7 +202,8 @@ def _follow(client: ScheduleClient, schedule: Schedule, request: int | None, as_
     """Wait for a request, if there is one, and show the schedule and the outcome of the requested backup."""
     with working() as progress:
         status = _schedules(client)[schedule.location][1] if request is None else client.wait(schedule, request, progress)
-    _print([(schedule, status)], as_json)
+    is_concluded = request is not None and not status.failures  # by a verdict that lists what the backup leaves out
+    _print([(schedule, status)], as_json, lists_omissions=not is_concluded)
     if request is None:
         return
     outcome = None if Step.BACKUP in status.failures else status.outcome  # After a failure, it is an earlier backup's.
@@ -214,7 +216,7 @@ def _follow(client: ScheduleClient, schedule: Schedule, request: int | None, as_
         conclude(outcome, as_json)
 
 
-def _print(found: list[tuple[Schedule, Status]], as_json: bool) -> None:
+def _print(found: list[tuple[Schedule, Status]], as_json: bool, *, lists_omissions: bool = True) -> None:
     summaries = [summarize(*each, time.time_ns() // 1_000_000) for each in found]
     if as_json:
         print(msgspec.json.encode({"schedules": summaries}).decode())
@@ -228,6 +230,7 @@ def _print(found: list[tuple[Schedule, Status]], as_json: bool) -> None:
             ("unusable on", each.unusable),
             ("last backup", f"{each.last.name}, {format_size(each.last.size)}" if each.last else "none"),
             *(("incomplete", warning) for warning in each.warnings),
+            ("leaves out", left_out_words(each.left_out) if each.last and lists_omissions else ""),
             ("last verified", f"{each.verified or 'none'} (every {each.verify_every})"),
             ("drills", f"every {each.drill_every}; `loggos backup` shows their results" if each.drill_every else "off"),
             *((f"{step} failed", reason) for step, reason in each.failures.items()),

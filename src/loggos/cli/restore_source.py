@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from typer import Option
 
+from loggos.backups.repository.omissions import left_out_words
 from loggos.cli.backup_output import format_time
 from loggos.cli.exit_codes import warn
 from loggos.cli.passphrase import open_repository
@@ -76,6 +77,7 @@ class RestoreSource:
             warn(f"uploads and other files return as of {times}")
         for warning in restore.tail.warnings:
             warn(warning)
+        warn(f"the backup leaves out: {left_out_words(restore.left_out)}")
         if self.is_rehearsal:
             warn("the cluster is a rehearsal: it runs no workloads, alerts or schedules, and no database's subscriptions or jobs")
         if restore.succession.is_watchful:

@@ -32,8 +32,9 @@ async def record_result(node: RunningNode, location: str, step: Step, result: Re
     status = _status_of(node, location)
     # `manual_warning` says what the last backup by a user's command lacked. The next backup replaces it.
     ends_problem = step in status.failures or (step is Step.BACKUP and status.manual_warning)
-    # A verification is always recorded. Another step's plain success is recorded only if it clears a problem.
-    if step is Step.VERIFY or result.error or result.warning or ends_problem:
+    is_news = bool(result.left_out) and result.left_out != status.left_out_of(result.name)
+    # A verification is always recorded. Another step's plain success is recorded only if it changes what is shown.
+    if step is Step.VERIFY or result.error or result.warning or ends_problem or is_news:
         await _change(node, location, lambda status: recorded(status, step, result, node.env.clock.wall_ms()))
 
 

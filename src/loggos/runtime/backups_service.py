@@ -24,7 +24,7 @@ from loggos.backups.offsite.drill_health import Protection, drill_problems, prot
 from loggos.backups.offsite.survey import all_losses, offsite_problems
 from loggos.backups.records.records import read_destinations
 from loggos.backups.records.schedule_health import BACKUP_METRICS, Destination, backup_problems
-from loggos.backups.records.volumes import volume_problems
+from loggos.backups.records.volumes import omitted_volumes, volume_problems
 from loggos.backups.repository.tail import INTERIM_TOKEN
 from loggos.base.errors import NotReadyError, OutOfSpaceError, PeerError
 from loggos.base.ids import Index
@@ -237,10 +237,10 @@ class BackupsNodeService(NodeService, BaseLogListener):
             partitions=len(topics.partitions) - sum(logs.values()),
             leaders=[broker.node for broker in topics.brokers if topics.led_by.count(broker.node)],
             offline=list(islice(offline, OFFLINE_NAMED_MAX)),
-            omits_logs=bool(logs),
             cluster_id=self._replica.mesh.hello.cluster_id,
             nodes=tuple(filter(None, self._context.client_addresses().values())),
             origin=origin_in(cast(SettingsStateMachine, registry.machines.get(SETTINGS) or SettingsStateMachine()).rows),
+            omitted_volumes=omitted_volumes(registry),
         )
 
     async def _save(self, copy: _StateCopy) -> Begun:

@@ -200,7 +200,7 @@ def test_erased_logs_are_on_no_disk_and_the_topic_follows_its_application(live, 
 def test_a_backup_holds_no_logs_and_its_restored_cluster_ships_them(live, tmp_path):
     talker(live, "saved", tmp_path / "lines", "printed before the backup")
     live.environment |= PASSPHRASE
-    assert "holds no logs" in live.cli("backup", str(tmp_path / "backups")).stdout
+    assert "logs; the history of metrics" in live.cli("backup", str(tmp_path / "backups")).stdout
     assert json.loads(live.cli("backup", "ls", str(tmp_path / "backups"), "--json").stdout)["backups"][0]["partitions"] == 0
     (tmp_path / "lines").write_text("printed after the restore\n")
     loggos("restore", str(tmp_path / "backups"), f"--data={tmp_path / 'restored'}", "--nodes=1", "--take-over", **PASSPHRASE)

@@ -4,20 +4,24 @@ import itertools
 import os
 import signal
 import sys
+import tarfile
+from dataclasses import replace
 
 import pytest
 
 from loggos.fleet.runner.helpers import FIRST_HELPER
 from loggos.fleet.runner.interface import VOLUME_MISSING, Launch, RunnerUnavailableError, VolumeMount
 from loggos.fleet.runner.layout import Layout
-from loggos.fleet.runner.processes import send_signal
+from loggos.fleet.runner.processes import children, descendants, read_process, send_signal
 from loggos.fleet.runner.protocol import OPTIONAL_FIELDS, launch_to_json
 from loggos.fleet.runner.settings import BLOCK_IDS, IDS
 from loggos.fleet.runner.trees import STEP_FILES
 from loggos.fleet.runner.volumes import Volumes
+from loggos.fleet.volumes.archive import unpack
 from tests.fleet.image_archives import busybox_layer, oci_members, write_archive
 from tests.fleet.runner.harness import is_running, may_change_users, may_run_containers, runner_in, runner_listens
 from tests.fleet.runner.test_accounts import PYTHON, launcher_in, output_of
+from tests.fleet.volumes.kit import SHOP, orders
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process
@@ -168,3 +172,92 @@ def test_the_user_of_a_container_writes_to_its_volume(tmp_path, start):
         assert output_of(runner, script, volumes=volumes, **image) == ["/var/lib/shop"]
         assert output_of(runner, COUNT, volumes=volumes) == ["3"]
         assert os.listdir(runner.layout.volume(volumes[0].key)) == ["runs"]
+
+
+# Asks for a pause, checks that the replica's log stands still, and never resumes.
+PAUSES = """if True:
+    import os, pathlib, sys, time
+    from loggos.fleet.runner.pausing import Pauser
+    log = pathlib.Path(os.environ["LOGGOS_VOLUME_DATA"], "log")
+    pauser = Pauser.inherited(os.environ)
+    assert pauser.pause()
+    size = log.stat().st_size
+    time.sleep(0.2)
+    assert log.stat().st_size == size
+    print("paused", flush=True)
+    time.sleep(600)
+"""
+
+
+@pytest.mark.parametrize("victim", ["nobody", "helper", "shim", "pauser"])
+def test_a_paused_replica_goes_on_whatever_becomes_of_its_helper(polling, victim):
+    volume = created(polling)
+    log = polling.layout.volume(volume.key) / "log"
+    replica = polling.start("while :; do date >> $LOGGOS_VOLUME_DATA/log; done & wait", volumes=(volume,))
+    wait_for(log.exists)
+    fields = {"prepare": (sys.executable, "-c", PAUSES), "prepare_environment": PYTHON, "only_prepares": True, "run_ms": 600_000}
+    runner = read_process(read_process(polling.running(replica).pid).parent).parent
+    shims = {each.pid for each in children(runner)}
+    helper = polling.start("true", volumes=(replace(volume, is_shared=True),), may_pause=True, **fields)
+    wait_for(lambda: b"paused" in polling.call("read_log", helper, "stdout", 0, 100).data)
+    size = log.stat().st_size
+    (shim,) = (each for each in children(runner) if each.pid not in shims)
+    program, pauser = descendants(shim.pid)
+    for process in {"nobody": [], "helper": [program], "shim": [shim], "pauser": [pauser, program]}[victim]:
+        send_signal(process, signal.SIGKILL)
+    wait_for(lambda: log.stat().st_size > size)
+    for task in (helper, replica):
+        polling.call("stop", task)
+        polling.ended(task)
+
+
+# A user of the container other than its root keeps rewriting two files, the second after the first.
+REWRITES = 'cd $LOGGOS_VOLUME_DATA; umask 077; n=0; while n=$((n+1)); do for f in a b; do echo $n > new; mv new $f; done; done'
+
+
+@pytest.mark.skipif(not may_run_containers(), reason="cannot run containers with runc")
+@pytest.mark.parametrize("start", [runner_in, pytest.param(launcher_in, marks=needs_users)])
+def test_the_busy_volume_of_a_container_is_packed(tmp_path, start):
+    with start(tmp_path) as runner:
+        volume = created(runner)
+        top = runner.layout.volume(volume.key)
+        archive = str(write_archive(runner.layout.downloads / "image.tar", oci_members([busybox_layer()], User="shop")))
+        bundle = str(runner.layout.cache / "images" / "shop")
+        prepare = (sys.executable, "-m", "loggos.fleet.images", archive, bundle)
+        runner.start(REWRITES, volumes=(volume,), archive=archive, bundle=bundle, prepare=prepare, prepare_environment=PYTHON)
+        wait_for((top / "b").exists)
+        copy = _packed(runner, volume, bundle=bundle)
+        with tarfile.open(copy) as files:
+            assert int(files.extractfile("a").read()) - int(files.extractfile("b").read()) in (0, 1)
+
+
+@needs_users
+@pytest.mark.parametrize("journal", ["WAL", "DELETE"])
+def test_the_busy_database_of_an_account_is_packed_and_keeps_its_owner(tmp_path, journal):
+    with launcher_in(tmp_path) as runner:
+        volume = created(runner)
+        top = runner.layout.volume(volume.key)
+        program = f"import os; os.umask(0o077); os.chdir(os.environ['LOGGOS_VOLUME_DATA'])\n{SHOP}"
+        command = (sys.executable, "-uc", program, journal, "NORMAL", "reconnects")
+        task = runner.start(command, volumes=(volume,), account="app-shop", environment=PYTHON)
+        wait_for(lambda: b"ready" in runner.call("read_log", task, "stdout", 0, 100).data)
+        (target := tmp_path / "target").mkdir()
+        unpack(_packed(runner, volume, account="app-shop"), target)
+        assert all((target / f"uploads/{each}").exists() for each in orders(target / "shop #1?.data"))
+        size = (top / "log").stat().st_size
+        wait_for(lambda: (top / "log").stat().st_size > size + 100)
+        runner.call("stop", task)
+        assert runner.ended(task).ending == "stopped"
+        assert {path.lstat().st_uid for path in top.iterdir()} == {top.stat().st_uid} != {0}
+
+
+def _packed(runner, volume, **fields):
+    """Pack a volume as an agent does, and return the archive."""
+    copy = runner.layout.downloads / "volume.part"
+    copy.touch()
+    copy.chmod(0o666)
+    prepare = (sys.executable, "-m", "loggos.fleet.volumes.archive", "pack", str(copy), str(runner.layout.volume(volume.key)))
+    fields |= {"prepare": prepare, "prepare_environment": PYTHON, "only_prepares": True, "may_pause": True, "archive": str(copy)}
+    helper = Launch(FIRST_HELPER, "test", (), 100, 100, 100, 1_000, run_ms=600_000, **fields)
+    assert runner.call("run_helper", replace(helper, volumes=(replace(volume, is_shared=True),))) == ""
+    return copy

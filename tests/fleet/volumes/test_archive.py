@@ -10,9 +10,10 @@ from contextlib import closing
 import pytest
 
 from loggos.fleet.volumes.file_states import Scanner
-from loggos.fleet.volumes.packer import LOG_BYTES_MIN, ChangedError, pack
+from loggos.fleet.volumes.moment import ChangedError
+from loggos.fleet.volumes.packer import LARGE_BYTES, pack
 from loggos.fleet.volumes.spool import FINGERPRINT_BYTES, DiskBudget
-from tests.fleet.volumes.kit import application, restored
+from tests.fleet.volumes.kit import SHOP, application, orders, restored
 from tests.waiting import wait_for
 
 
@@ -150,7 +151,7 @@ def test_a_log_that_only_grows_needs_no_pause(volume):
 @pytest.mark.slow
 @pytest.mark.parametrize("is_log", [True, False])
 def test_a_large_file_that_grows_is_copied_as_it_was_during_a_pause(volume, is_log):
-    (volume / "live").write_text("0" * LOG_BYTES_MIN)
+    (volume / "live").write_text("0" * LARGE_BYTES)
 
     def grow(top, number):
         append(top, number, ("live", "log"))
@@ -205,43 +206,6 @@ def test_a_copy_stops_before_it_fills_the_disk(volume):
     assert volume.with_name("copy.tar.gz").stat().st_size < 2 << 20
 
 
-# Each round adds an upload, its row in one database, and then a row in another one. The oldest upload goes after its row.
-SHOP = """
-import itertools, os, sqlite3, sys
-journal, locking, reconnects = sys.argv[1:]
-def connect(name):
-    database = sqlite3.connect(name, timeout=30, isolation_level=None)
-    database.executescript(f"PRAGMA locking_mode = {locking}; PRAGMA journal_mode = {journal}")
-    database.execute("CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY, note)")
-    return database
-os.mkdir("uploads")
-shop, audit = connect("shop #1?.data"), connect("audit")
-for number in itertools.count(1):
-    with open(f"uploads/{number}", "w") as upload:
-        upload.write(str(number) * 1000)
-    shop.execute("BEGIN")
-    shop.execute("INSERT INTO orders VALUES (?, randomblob(9000))", [number])
-    shop.execute("DELETE FROM orders WHERE id < ?", [number - 9])
-    shop.execute("COMMIT")
-    audit.execute("INSERT INTO orders VALUES (?, '')", [number])
-    with open("log", "a") as log:
-        print(number, file=log)
-    if number > 10:
-        os.unlink(f"uploads/{number - 10}")
-    if number == 12:
-        print("ready")
-    if reconnects:
-        shop.close(), audit.close()
-        shop, audit = connect("shop #1?.data"), connect("audit")
-"""
-
-
-def orders(path):
-    with closing(sqlite3.connect(path)) as database:
-        assert database.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
-        return [number for (number,) in database.execute("SELECT id FROM orders ORDER BY id")]
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "modes",
@@ -292,6 +256,17 @@ def test_one_busy_database_is_copied_even_without_a_pause(tmp_path, journal, pat
     assert os.listdir(target) == ["db"]
     found = orders(target / "db")
     assert found == list(range(1, max(len(found), 3) + 1))
+
+
+@pytest.mark.slow
+def test_a_large_database_with_a_rollback_journal_is_copied_without_locking_out_its_writer(tmp_path):
+    (volume := tmp_path / "volume").mkdir()
+    with closing(sqlite3.connect(volume / "db")) as database:
+        database.executescript(f"CREATE TABLE ballast (data); INSERT INTO ballast VALUES (randomblob({LARGE_BYTES}))")
+    with application(COUNTER.replace("timeout=30", "timeout=0"), volume, "TRUNCATE") as (pauser, _):
+        for number in range(3):
+            found = orders(restored(Scanner(volume), pauser, f"target{number}") / "db")
+            assert found == list(range(1, max(len(found), 3) + 1))
 
 
 def test_a_database_that_nothing_uses_gets_no_further_files(volume):

@@ -40,6 +40,7 @@ from loggos.backups.offsite.survey import all_losses, take_survey
 from loggos.backups.records.endpoints import BACKUP_DESTINATIONS, BACKUP_DRILLED, BACKUP_REPORT, CommandResult, Drilled
 from loggos.backups.records.schedule import Result, Step
 from loggos.backups.records.schedule_health import Destination
+from loggos.backups.records.volumes import uncopied_workloads
 from loggos.backups.repository.tail import is_interim
 from loggos.base.errors import NotReadyError
 from loggos.fleet.agent.calls import allows
@@ -125,7 +126,7 @@ async def survey(call: AdminCall, arguments: Arguments) -> Survey:
     config = call.node.config
     hosts = dict.fromkeys([config.seen_locally(config.client_address), *call.node.member.client_addresses().values()])
     found = take_survey(replica.registry, call.node.env.clock.wall_ms())
-    return msgspec.structs.replace(found, hosts=tuple(filter(None, hosts)))
+    return msgspec.structs.replace(found, hosts=tuple(filter(None, hosts)), uncopied=uncopied_workloads(replica.registry))
 
 
 async def list_losses(call: AdminCall, arguments: Arguments) -> list[Loss]:
@@ -153,7 +154,7 @@ async def report_drill(call: AdminCall, arguments: Drilled) -> None:
 
 async def report(call: AdminCall, arguments: CommandResult) -> None:
     """Record a failure or an incomplete backup, which is a problem until the same step succeeds at that location."""
-    result = Result(arguments.error, arguments.is_damage, arguments.name, warning=arguments.warning)
+    result = Result(arguments.error, arguments.is_damage, arguments.name, warning=arguments.warning, left_out=arguments.left_out)
     await record_result(call.node, arguments.location, Step(arguments.step), result)
 
 

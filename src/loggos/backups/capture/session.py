@@ -25,7 +25,7 @@ from loggos.backups.capture.endpoints import (
 )
 from loggos.backups.capture.state_machine import LEASE_MS
 from loggos.backups.messages import AnyDataRequest, BackupError, Begun, ReadCuts
-from loggos.backups.repository.manifest import ALL_WORKLOADS
+from loggos.backups.repository.omissions import ALL_WORKLOADS
 from loggos.base.retrying import retry
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown

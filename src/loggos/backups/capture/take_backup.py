@@ -180,6 +180,7 @@ class _BackupWriter:
             cluster_id=begun.cluster_id,
             nodes=begun.nodes,
             origin=begun.origin,
+            omitted_volumes=begun.omitted_volumes,
         )
 
     def _check_same_cluster(self) -> None:

@@ -23,12 +23,14 @@ from __future__ import annotations
 import logging
 import time
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from loggos.backups.offsite.endpoints import BACKUP_SURVEY, FEED_CLOSE, FEED_SETTLE, Source, Survey
+from loggos.backups.offsite.first_copies import FirstCopies, copy_volumes
 from loggos.backups.offsite.job import Job, JobProcess, TaskReport
 from loggos.backups.offsite.status import OFFSITE, Progress, Shipped, Task, due_tasks, safe_ms, settled_ms
 from loggos.backups.records.schedule import HOUR_MS, SCHEDULE, STATUS, Access, Failure, Schedule, Status
@@ -62,6 +64,7 @@ def run(context: DutyContext) -> None:
     """Serve all schedules until the monitor stops."""
     workers: dict[str, _Worker] = {}  # by the name of the schedule
     samples: dict[int, dict[int, int]] = {}  # by generation: the last time in ms at which its primary had each LSN
+    first_copies = FirstCopies(partial(copy_volumes, context.config))
     wait_s = 0.0
     try:
         while context.wait(wait_s):
@@ -69,6 +72,7 @@ def run(context: DutyContext) -> None:
             wait_s = context.scaled(_TICK_S)
             with suppress(*_NOT_DONE):  # There is no quorum, or another node was faster. The next tick tries again.
                 survey = _tick(context, workers, samples)
+                first_copies.tick(survey.uncopied if workers and survey.backups and context.is_leader else ())
                 has_waiting_files = survey.feed is not None and any(slot.behind_ms for slot in survey.feed.slots.values())
                 if not survey.sources and not has_waiting_files:
                     wait_s *= _IDLE_TICK_FACTOR

@@ -88,6 +88,7 @@ class Survey(msgspec.Struct, frozen=True):
     backups: list[BackupRow]
     files: int = 0
     is_drilling: bool = False  # whether a drill, a trial recovery of a database, has its temporary copy in the cluster's files
+    uncopied: tuple[str, ...] = ()  # the running services with a volume that awaits its first copy
     hosts: tuple[str, ...] = ()  # the nodes' addresses for ZooKeeper clients
     feed: FeedSurvey | None = None
     settings: int = 0

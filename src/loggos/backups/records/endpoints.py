@@ -19,11 +19,11 @@ from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import Right
 
 
-class CommandResult(Arguments, frozen=True):
+class CommandResult(Arguments, frozen=True, omit_defaults=True):
     """The arguments of the admin API call that reports how a backup command has ended.
 
     `error` is empty after a success. `is_damage` means that the error shows stored data to be damaged. If the backup `name` was
-    stored but is incomplete, `warning` says which data it lacks.
+    stored but is incomplete, `warning` says which data it lacks. `left_out` names all that it lacks.
     """
 
     location: Annotated[str, msgspec.Meta(max_length=LOCATION_CHARS_MAX)]
@@ -32,6 +32,7 @@ class CommandResult(Arguments, frozen=True):
     is_damage: bool = False
     name: Annotated[str, msgspec.Meta(max_length=64)] = ""
     warning: str = ""
+    left_out: tuple[str, ...] = ()
 
 
 class Drilled(Arguments, frozen=True):

@@ -19,6 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.backups.records.drills import Drill, Drills, after_backup, after_drill, next_drill
+from loggos.backups.repository.omissions import abridged
 from loggos.backups.repository.outcome import Outcome
 from loggos.base.durations import duration
 
@@ -34,6 +35,7 @@ _DOUBLINGS_MAX: Final = 7
 _CLOCK_SKEW_MS: Final = HOUR_MS  # a recorded time that is further ahead comes from a wrong clock, and is not waited for
 _INTERRUPTIONS_MAX: Final = 2  # in a row; reboots explain that many
 _INCOMPLETE_MAX: Final = 50  # names in a status, which every renewal of a lease writes to the log
+_LEFT_OUT_MAX: Final = 5  # changes of what the backups leave out, for the same reason
 
 
 class Step(StrEnum):
@@ -101,6 +103,7 @@ class Result(msgspec.Struct, frozen=True, omit_defaults=True):
     vanished: str = ""  # of a backup: the oldest one that the store has lost
     held: tuple[str, ...] = ()  # of a backup: see `Status.held`
     warning: str = ""  # of a backup: what it lacks
+    left_out: tuple[str, ...] = ()  # of a backup: see `Outcome.left_out`
     needs_drill: dict[str, bool] = {}  # of a backup: for each of its databases
     drill: Drill | None = None  # of a drill, unless the backup does not have the database
     backups: int = 0  # of a check: how many the store holds
@@ -171,6 +174,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     warning: str = ""  # what the last scheduled backup lacks
     manual_warning: str = ""  # what the last backup lacks, if a user's command took it
     incomplete: tuple[str, ...] = ()  # the latest backups that lack something, however they were taken
+    left_out: dict[str, tuple[str, ...]] = {}  # what backups leave out, by the first one for which that has held
     is_pruned: bool = False  # since the last backup
     worked_ms: int = 0  # when a scheduled step last succeeded
     succeeded_ms: dict[Step, int] = {}
@@ -186,7 +190,13 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def outcome(self) -> Outcome | None:
         """The outcome of the last scheduled backup that was stored."""
-        return Outcome.from_warning(self.last.name, self.last.size, self.warning) if self.last else None
+        if self.last is None:
+            return None
+        return Outcome.from_warning(self.last.name, self.last.size, self.warning, self.left_out_of(self.last.name))
+
+    def left_out_of(self, backup: str) -> tuple[str, ...]:
+        """Return what a backup leaves out, or nothing if that was not recorded."""
+        return self.left_out.get(max((name for name in self.left_out if name <= backup), default=""), ())
 
     def running(self, now_ms: int) -> Lease | None:
         """Return the lease, unless its holder seems to be gone."""
@@ -317,4 +327,7 @@ def _stored(status: Status, result: Result, *, is_manual: bool) -> Status:
     """Return the status with what a stored backup lacks."""
     incomplete = (*status.incomplete, result.name) if result.warning else status.incomplete
     manual_warning = result.warning[:REASON_CHARS_MAX] if is_manual else ""
+    if result.left_out and abridged(result.left_out) != status.left_out_of(result.name):
+        changes = sorted({**status.left_out, result.name: abridged(result.left_out)}.items())
+        status = replace(status, left_out=dict(changes[-_LEFT_OUT_MAX:]))
     return replace(status, incomplete=incomplete[-_INCOMPLETE_MAX:], manual_warning=manual_warning)

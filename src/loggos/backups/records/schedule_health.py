@@ -49,6 +49,11 @@ class Destination(msgspec.Struct, frozen=True):
         """When the newest complete backup began, or 0."""
         return next((each.began_wall_ms for each in self.backups if each.is_complete), 0)
 
+    @property
+    def left_out(self) -> tuple[str, ...]:
+        """What the newest complete backup leaves out, or nothing if that was not recorded."""
+        return next((self.status.left_out_of(each.name) for each in self.backups if each.is_complete), ())
+
     def with_databases(self, names: Iterable[str]) -> Destination:
         """Return it with these databases, and without the drills of others."""
         names = tuple(names)
@@ -82,6 +87,7 @@ class Summary(msgspec.Struct, frozen=True):
     next_ms: int
     warnings: tuple[str, ...] = ()  # what the last backup lacks
     drill_every: str = ""  # or "" without drills
+    left_out: tuple[str, ...] = ()  # by the last backup; empty if that was not recorded
 
 
 def summarize(schedule: Schedule, status: Status, now_ms: int) -> Summary:
@@ -110,6 +116,7 @@ def summarize(schedule: Schedule, status: Status, now_ms: int) -> Summary:
         next_ms=due_ms,
         warnings=status.outcome.warnings if status.outcome else (),
         drill_every=drill_every,
+        left_out=status.outcome.left_out if status.outcome else (),
     )
 
 

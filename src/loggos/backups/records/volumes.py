@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple, cast
 
+from loggos.files.ids import ROOT
 from loggos.files.namespace.inodes import File
 from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.fleet.machine.volume_copies import copy_path, declaration_of, is_of_database
@@ -34,6 +35,7 @@ class VolumeCopy(NamedTuple):
     is_opted_out: bool
     copied_ms: int
     omission: str
+    paths: tuple[str, ...] = ()  # its `backup_paths`
 
 
 def volume_copies(registry: StateMachineRegistry) -> Iterator[VolumeCopy]:
@@ -42,6 +44,8 @@ def volume_copies(registry: StateMachineRegistry) -> Iterator[VolumeCopy]:
     if fleet is None:
         return
     files = cast("FilesStateMachine | None", registry.machines.get(FILES))
+    if files is not None and ROOT not in files.tree.directories:
+        files = None
     for volume in _volumes_of_applications(fleet):
         _, settings = declaration_of(fleet, volume) or (None, None)
         if settings is None:
@@ -49,12 +53,34 @@ def volume_copies(registry: StateMachineRegistry) -> Iterator[VolumeCopy]:
         elif settings.is_opted_out:
             omission = "backup = false"
         else:
-            omission = "" if settings.is_backed_up else "it was applied without `backup` before Loggos 0.25.0"
+            omission = "" if settings.is_backed_up else "applied without `backup` before Loggos 0.25.0"
         is_opted_out = settings is not None and settings.is_opted_out
         # The copy of a volume that backups have stopped copying is about to be deleted.
         is_kept = settings is None or settings.is_backed_up
         copy = files.tree.resolve(copy_path(volume).split("/")[1:]).node if files and is_kept else None
-        yield VolumeCopy(volume.label, volume.workload, is_opted_out, copy.modified_ms if isinstance(copy, File) else 0, omission)
+        copied_ms = copy.modified_ms if isinstance(copy, File) else 0
+        paths = settings.backup_paths if settings else ()
+        yield VolumeCopy(volume.label, volume.workload, is_opted_out, copied_ms, omission, paths)
+
+
+def omitted_volumes(registry: StateMachineRegistry) -> dict[str, str]:
+    """Return why a backup of this state lacks a volume, or a part of one, by the volume's name."""
+    reasons = {}
+    for copy in volume_copies(registry):
+        if copy.omission:
+            reasons[copy.name] = f"{copy.omission}, so it has only an earlier copy" if copy.copied_ms else copy.omission
+        elif not copy.copied_ms:
+            reasons[copy.name] = "no copy has been made yet"
+        elif copy.paths:
+            reasons[copy.name] = f"all but its backup_paths: {', '.join(copy.paths)}"
+    return reasons
+
+
+def uncopied_workloads(registry: StateMachineRegistry) -> tuple[str, ...]:
+    """Return the services that have a ready replica, and a volume that is backed up but has no copy yet."""
+    names = {copy.workload for copy in volume_copies(registry) if not copy.omission and not copy.copied_ms}
+    fleet = cast("FleetTables", registry.machines.get(FLEET))
+    return tuple(name for name in sorted(names) if any(task.is_published for task in fleet.open_tasks_of(name)))
 
 
 def _volumes_of_applications(fleet: FleetTables) -> list[Volume]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 
 from loggos.backups.messages import BackupError, PassphraseError
+from loggos.backups.repository.omissions import left_out
 from loggos.backups.repository.outcome import Outcome
 from loggos.base.engine_names import PAXOS
 from loggos.protocols.succession import Origin
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
 
 FORMAT: Final = 1
 ENCRYPTED_FORMAT: Final = 2
-ALL_WORKLOADS: Final = "*"  # in `Manifest.unsaved`
 Sha256 = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 
 
@@ -94,6 +94,8 @@ class Manifest(msgspec.Struct, frozen=True):
     cluster_id: int = 0
     nodes: tuple[str, ...] = ()
     origin: Origin = Origin()
+    # Why it lacks a volume or a part of one, by the volume's name. None if a release before 0.25.0 took it.
+    omitted_volumes: dict[str, str] | None = None
 
     def pieces(self) -> Iterator[Piece]:
         """Yield a reference (SHA-256 and size) to each stored piece of the backup's metadata snapshot, partitions and blocks."""
@@ -111,7 +113,7 @@ class Manifest(msgspec.Struct, frozen=True):
     @property
     def outcome(self) -> Outcome:
         """Whether the backup is complete, and what it lacks."""
-        return Outcome(self.name, self.size, tuple(self.unsaved.values()))
+        return Outcome(self.name, self.size, tuple(self.unsaved.values()), left_out(self))
 
 
 class _File(msgspec.Struct, frozen=True):

@@ -13,16 +13,20 @@ _BETWEEN_WARNINGS: Final = re.compile(r"; (?=the backup )")
 
 
 class Outcome(NamedTuple):
-    """A stored backup with its `size` in bytes. `warnings` name the databases and volumes whose latest data it lacks."""
+    """A stored backup with its `size` in bytes. `warnings` name the databases and volumes whose latest data it lacks.
+
+    `left_out` names all that it lacks, also what a complete backup does (omissions.py).
+    """
 
     name: str
     size: int
     warnings: tuple[str, ...] = ()
+    left_out: tuple[str, ...] = ()
 
     @classmethod
-    def from_warning(cls, name: str, size: int, warning: str) -> Outcome:
+    def from_warning(cls, name: str, size: int, warning: str, left_out: tuple[str, ...] = ()) -> Outcome:
         """Return the outcome for warnings that were joined into one line, which is the form in which the cluster records them."""
-        return cls(name, size, tuple(_BETWEEN_WARNINGS.split(warning)) if warning else ())
+        return cls(name, size, tuple(_BETWEEN_WARNINGS.split(warning)) if warning else (), left_out)
 
     @property
     def warning(self) -> str:

@@ -9,7 +9,8 @@ from typing import Final, NamedTuple
 
 from loggos.backups.messages import BackupError
 from loggos.backups.repository.lines import NAME, time_ms
-from loggos.backups.repository.manifest import ALL_WORKLOADS, Manifest, Piece
+from loggos.backups.repository.manifest import Manifest, Piece
+from loggos.backups.repository.omissions import ALL_WORKLOADS
 from loggos.backups.repository.repository import Repository, object_path
 from loggos.backups.repository.repository_lock import RepositoryLock
 from loggos.backups.repository.tail import Trimming, plan_trimming

@@ -80,6 +80,7 @@ def choose_restore(
     )
     restore.volumes_ms = regular.wall_ms  # the time from which the volumes' data are
     restore.succession = Succession(repository, newest, takes_over=takes_over)
+    restore.unsaved = regular.unsaved
     return restore
 
 

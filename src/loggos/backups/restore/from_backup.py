@@ -25,7 +25,9 @@ from loggos.backups.messages import BackupError, state_chunks
 from loggos.backups.offsite.restoring import TailRestore
 from loggos.backups.offsite.status import OFFSITE
 from loggos.backups.records.records import withdraw_full_requests
+from loggos.backups.records.volumes import omitted_volumes
 from loggos.backups.repository.manifest import Manifest, Piece
+from loggos.backups.repository.omissions import left_out
 from loggos.backups.repository.repository import Repository
 from loggos.backups.repository.verify_and_prune import Progress, no_progress
 from loggos.backups.restore.first_start import ORIGINAL_FILE
@@ -181,6 +183,7 @@ class Restore:
     ) -> None:
         self._omits_secrets = omits_secrets
         self.unreadable: list[str] = []
+        self.unsaved = manifest.unsaved  # for an interim backup, that of the backup whose volumes it has
         self.tail = TailRestore(repository, manifest, progress, with_tail=with_tail)
         self.volumes_ms = manifest.wall_ms  # when the copies of volumes were made; earlier for an interim backup
         self.succession = Succession(repository)  # not used by a rehearsal
@@ -303,6 +306,11 @@ class Restore:
             run(lambda: self._write(config, set_up, on_written))
         except (OSError, OutOfSpaceError, StorageError) as error:
             raise BackupError(f"cannot write to {config.data}: {error}: fix that, and run the restore again") from None
+
+    @property
+    def left_out(self) -> tuple[str, ...]:
+        """What the restored cluster lacks, after `write`. Its state also shows the volumes that an older manifest omits."""
+        return left_out(replace(self.manifest, unsaved=self.unsaved, omitted_volumes=omitted_volumes(self._registry)))
 
     def _check_secrets(self, config: NodeConfig) -> None:
         """Raise ConfigError if the restored cluster could not decrypt values that the original could."""

@@ -24,6 +24,7 @@ from loggos.backups.offsite.rival import claim_or_yield
 from loggos.backups.records.drills import Drill, needs_drill
 from loggos.backups.records.schedule import REASON_CHARS_MAX, Result, Step, scheduled_ms
 from loggos.backups.records.schedule_folder import require_folder
+from loggos.backups.repository.omissions import abridged
 from loggos.backups.repository.repository import Repository
 from loggos.backups.repository.verify_and_prune import Verifier, prune
 from loggos.backups.scheduled.client import ScheduleClient
@@ -115,6 +116,7 @@ class _Steps:
         del held[_HELD_AT_EACH_END:-_HELD_AT_EACH_END]
         warning = manifest.outcome.warning
         result = Result(name=manifest.name, size=manifest.size, vanished=min(lost, default=""), held=tuple(held), warning=warning)
+        result = replace(result, left_out=abridged(manifest.outcome.left_out))
         every_ms = self._job.schedule.drill_every_ms
         return replace(result, needs_drill={name: needs_drill(status.drills.get(name), every_ms, now_ms) for name in databases})
 

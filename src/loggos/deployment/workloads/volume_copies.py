@@ -201,6 +201,7 @@ class VolumeCopies:
             prepare_environment={"PYTHONPATH": os.environ.get("PYTHONPATH", "")},
             only_prepares=True,
             may_pause=action == "pack",
+            priority="critical",  # A `prepare` then has the priority of services. A replica waits for this one.
             archive=str(archive),
             bundle=spec.image.sha256 if spec.image else "",
             volumes=(VolumeMount(key, volume.name, is_shared=True),),

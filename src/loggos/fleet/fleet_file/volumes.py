@@ -63,7 +63,7 @@ def volume_words(volume: VolumeSpec) -> str:
     if volume.path:
         details.append(f"at {volume.path}")
     if volume.is_backed_up:
-        details.append("backed up")
+        details.append("in backups")
     elif volume.is_opted_out:
-        details.append("not backed up")
+        details.append("not in backups")
     return f"{volume.name} ({', '.join(details)})" if details else volume.name

@@ -11,6 +11,7 @@ from loggos.backups.capture.endpoints import BACKUP_LIST
 from loggos.backups.capture.state_machine import BackupRow
 from loggos.backups.records.endpoints import BACKUP_DESTINATIONS
 from loggos.backups.records.schedule_health import backup_problems, summarize, usual_interval_ms
+from loggos.backups.repository.omissions import left_out_words
 from loggos.ui.actions import command_words
 from loggos.ui.admin.caller import require_api
 from loggos.ui.area import View
@@ -38,6 +39,7 @@ def list_backups(request: Request) -> View:
         "backups": request.paged([each for each in backups if search in each.name or search in each.location]),
         "newest": next((each for each in complete if each.name not in incomplete), None),
         "incomplete": incomplete,
+        "left_out": {row.name: left_out_words(each.status.left_out_of(row.name)) for each in found for row in each.backups},
         "running": sum(bool(each.expires_ms) for each in backups),
         "interval_ms": usual_interval_ms(complete),
         "problems": list(backup_problems(found, now_ms)),
