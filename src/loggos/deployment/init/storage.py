@@ -283,7 +283,7 @@ def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str], fo
     steps = _sqlite_variable_steps(draft, project, names) if names else _sqlite_link_steps(project, path)
     if steps and table in draft.tables:
         data_folders.add_volume(draft, "has the SQLite file")
-        advice = "Backups include it, but it is on one machine, no other workload sees it, and releases interrupt the site: prefer [postgres.NAME]"
+        advice = "It is not replicated, no other workload sees it, and releases interrupt the site: prefer [postgres.NAME]"
         draft.warnings.append(f"{path} uses SQLite, whose file is on a volume of {WEB}. {advice}.")
     elif folder_variable:
         draft.warnings.append(f"{path} uses SQLite. Check that its file is below ${folder_variable}, or each restart LOSES it.")
