@@ -84,8 +84,8 @@ def uncopied_workloads(registry: StateMachineRegistry) -> tuple[str, ...]:
 
 
 def _volumes_of_applications(fleet: FleetTables) -> list[Volume]:
-    holds_data = lambda volume: volume.has_data or (volume.state is VolumeState.NEW and volume.source)
-    volumes = [volume for volume in fleet.volumes if holds_data(volume) and not is_of_database(fleet, volume)]
+    with_data = (volume for volume in fleet.volumes if volume.has_data or (volume.state is VolumeState.NEW and volume.source))
+    volumes = [volume for volume in with_data if not is_of_database(fleet, volume)]
     return sorted(volumes, key=lambda volume: (volume.workload, volume.replica, volume.name))
 
 

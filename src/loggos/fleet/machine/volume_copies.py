@@ -34,9 +34,9 @@ def declaration_of(tables: FleetTables, volume: Volume) -> tuple[WorkloadSpec, V
     That of the volume's task comes first, and then that of its service. A volume that the service has dropped keeps its data for
     a revert, so it has the settings of the latest revision that had it.
     """
-    rows = filter(None, (tables.holder_of(volume), tables.workloads.get(volume.workload)))
+    present = (tables.spec_of(row) for row in (tables.holder_of(volume), tables.workloads.get(volume.workload)) if row)
     earlier = (revision.spec for revision in reversed(tables.revisions_of(volume.workload)))
-    specs = (*map(tables.spec_of, rows), *earlier)
+    specs = (*present, *earlier)
     return next(((spec, settings) for spec in specs for settings in spec.volumes if settings.name == volume.name), None)
 
 

@@ -96,7 +96,7 @@ class Spool:
             info.type = tarfile.SYMTYPE if stat.S_ISLNK(state.mode) else tarfile.DIRTYPE
         start = self._file.seek(0, os.SEEK_END)
         content = self._write_member(info, chunks)
-        extents = ((start, self._file.tell()),)
+        extents: tuple[tuple[int, int], ...] = ((start, self._file.tell()),)
         earlier = self.entries.get(name)
         if info.isdir() and earlier is not None and stat.S_ISDIR(earlier.state.mode):
             extents = earlier.extents + extents  # The first one must stay before the directory's entries.

@@ -100,7 +100,7 @@ class Snapshot:
         with closing(sqlite3.connect(target)) as copy:
             copy.execute("PRAGMA journal_mode = OFF")
             copy.execute("PRAGMA synchronous = OFF")
-            self._connection.backup(copy, pages=_STEP_PAGES, progress=lambda _, left, __: left and before_step())
+            self._connection.backup(copy, pages=_STEP_PAGES, progress=lambda _, left, __: before_step() if left else None)
 
     def close(self) -> None:
         """End the transaction. If `begin` has timed out, call it only once the application runs again."""
