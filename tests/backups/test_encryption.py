@@ -36,7 +36,7 @@ from loggos.security.sealing import seal, unseal
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.state_machine import USERS
 from tests.backups.test_repository import NAMES, add_backup, backup_of_topic, node, restore, restored_state, store
-from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line
+from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line, loggos
 from tests.reserved_ports import reserved_base
 
 PASSPHRASE = "caf\u00e9 au lait"
@@ -227,6 +227,26 @@ def test_secrets_and_settings_are_sealed_under_the_key_of_the_restored_node(tmp_
     assert unseal_setting(machines[SETTINGS].rows["alert", "ops"], secrets.sealing_keys()) == "url"
     assert machines[USERS].access_keys.table["alice"].secret(secrets.sealing_keys()) == "s3"
     assert work.unreadable == ["access keys of bob", "secret lost"]
+
+
+def test_a_restore_that_would_lose_a_secret_leaves_the_machine_as_it_was(tmp_path):
+    registry = offline_registry()
+    registry.slot = Slot(1)
+    registry.stamps = Stamps(1_000, 1_000, 6)
+    registry.machines[FLEET].secrets.put(Secret("db", 1, seal("db", b"value", [b"1" * 32], bytes(12)), "", 0))
+    repository = opened(tmp_path / "backups", None)
+    state = store(repository, b"".join(CHUNK_LENGTH.pack(len(chunk)) + chunk for chunk in registry.snapshot()))
+    repository.write_manifest(replace(add_backup(repository, NAMES[0], state=[state]), is_secured=True))
+    before = contents(tmp_path)
+    files = NodeFiles.locate(tmp_path / "machine/data")
+    machine = MachineOptions("127.0.0.1", reserved_base(1))
+    with pytest.raises(ConfigError, match=r"no key for the secret db, so nothing was restored.*--without-secrets"):
+        init_from_backup(files, None, machine, StartOptions(), RestoreSource(str(tmp_path / "backups")))
+    assert contents(tmp_path) == before
+    restore = ("restore", str(tmp_path / "backups"), f"--data={tmp_path / 'local'}", "--nodes=1")
+    assert b"--saved-secrets DIR" in loggos(*restore, code=2).stderr
+    assert contents(tmp_path) == before
+    assert b"no key for the secret db" in loggos(*restore, "--without-secrets").stderr
 
 
 def test_up_makes_a_rehearsal_of_a_restore_that_has_not_started(tmp_path):

@@ -101,9 +101,7 @@ def test_a_plain_backup_has_no_key_and_its_restore_stops_until_the_secrets_are_g
     restore = ("restore", former.plain, f"--data={tmp_path / 'data'}")
     refusal = loggos(*restore, code=2).stderr.decode()
     assert all(each in refusal for each in ("secret db", "--saved-secrets DIR", "--without-secrets"))
-    with machine_at(tmp_path / "machine") as machine:
-        assert "--without-secrets" in machine.refused("init", "--restore", former.plain, code=2)
-    assert not [path for path in tmp_path.rglob("*") if path.is_file() and path.suffix != ".lock"]
+    assert not list(tmp_path.iterdir())
     assert b"secret db" in loggos(*restore, "--without-secrets").stderr
 
 
