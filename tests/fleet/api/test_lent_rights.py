@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from loggos.fleet.agent.inspections import Inspection
 from loggos.fleet.api.workloads import WorkloadApi
-from loggos.fleet.outcomes.replicas import Inspection
 from loggos.fleet.specs.workloads import SecretRef
 from loggos.fleet.state.commands import Apply, SetSecret, StartRun
 from loggos.node.api import ApiError, Call

@@ -63,7 +63,8 @@ def save(
             saved = []
             for replica, paths in listings.items():
                 top = folder / f"task-{replica.task}" if len(listings) > 1 else folder
-                saved += [str(each) for path, is_database in paths.items() if (each := replica.save(path, top, is_database))]
+                targets = [replica.save(path, top, is_database) for path, is_database in paths.items()]
+                saved += [str(target) for target in targets if target]
     except OSError as error:
         raise InputError(f"cannot write {error.filename or folder}: {error.strerror}. The copy is incomplete") from None
     if as_json:
@@ -93,7 +94,10 @@ class _Replica:
     def paths(self) -> Iterator[tuple[bytes, bool]]:
         """Yield the path of each file, and whether it is an SQLite database."""
         after = b""
-        while (page := self.api.send(FLEET_WRITTEN(name=self.service, task=self.task, after=after), retry_s=OUTAGE_S)).paths:
+        while True:
+            page = self.api.send(FLEET_WRITTEN(name=self.service, task=self.task, after=after), retry_s=OUTAGE_S)
+            if not page.paths:
+                return
             yield from ((path, path in page.databases) for path in page.paths)
             after = page.paths[-1]
 

@@ -26,12 +26,12 @@ from loggos.base.polling import seconds_until_tick
 from loggos.databases.api.endpoints import DB_ROTATE, DB_ROTATION, OfDatabase, Rotate
 from loggos.fleet.agent.calls import Routes, commit
 from loggos.fleet.agent.managed_parts import rotation_part
+from loggos.fleet.api.data_guard import require_nothing_lost
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.machine.handlers.rotations import former_holders
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.managed.repeats import Repeats
 from loggos.fleet.managed.views import RotationView
-from loggos.fleet.outcomes.guard import require_nothing_lost
 from loggos.fleet.state.commands import ROTATION_LEVEL, AdvanceRotation, BeginRotation
 from loggos.fleet.state.table_rows import Rotation, RotationStage, Task, TaskState
 from loggos.node.api import Call, route_table, serve

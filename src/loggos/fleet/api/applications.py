@@ -12,6 +12,7 @@ from loggos.fleet.agent.calls import Routes, allows, commit, require, require_su
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.api.application_status import application_view, release_changes, release_view
 from loggos.fleet.api.choices import ChoiceApi
+from loggos.fleet.api.data_guard import ended_by_revert, require_nothing_lost
 from loggos.fleet.api.endpoints.applications import (
     APP_CHANGES,
     APP_LIST,
@@ -29,7 +30,6 @@ from loggos.fleet.api.live_findings import with_live_findings
 from loggos.fleet.api.maintenance import MaintenanceCheck
 from loggos.fleet.api.reverts import plan_release, release_command, restored_security
 from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, Promotable, ReleaseChanges, ReleaseView
-from loggos.fleet.outcomes.guard import ended_by_revert, require_nothing_lost
 from loggos.fleet.specs.levels import KEPT_DATA_LEVEL
 from loggos.fleet.state.applications import Application, StopApplication, prefix_of
 from loggos.node.api import ApiError, Call, route_table, serve

@@ -26,6 +26,7 @@ from loggos.fleet.api.admission import (
 from loggos.fleet.api.applications import WATCH_PAUSE_S, ApplicationApi
 from loggos.fleet.api.apply_checks import ApplyCheck, apply_after_checks
 from loggos.fleet.api.choices import with_choices, with_settings, with_warnings
+from loggos.fleet.api.data_guard import ended_by_submission, require_nothing_lost
 from loggos.fleet.api.endpoints.workloads import (
     FLEET_APPLY,
     FLEET_LIST,
@@ -60,7 +61,6 @@ from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.machine.handlers.workloads import RejectedKeyError
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.managed.registry import BUILT_IN
-from loggos.fleet.outcomes.guard import ended_by_submission, require_nothing_lost
 from loggos.fleet.proxy.needed import missing_proxy
 from loggos.fleet.proxy.service import changed_options
 from loggos.fleet.rules.buckets import public_changes

@@ -4,8 +4,7 @@
     replicas.py  requests a replica's front page, and finds the data that it has written outside its persistent volumes
     findings.py  turns that evidence into findings with their remedies
     first_readiness.py  remembers from when a replica's files count as data
-    guard.py     stops a change that would end replicas with such data
     saving.py    lets the user download that data
 
-A finding is only advice to the user. It never makes a deployment fail that has begun.
+A finding is only advice to the user. It never makes a deployment fail, but api/data_guard.py keeps one from beginning.
 """

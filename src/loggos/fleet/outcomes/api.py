@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import LoggosError
 from loggos.fleet.agent.calls import Routes, allows
+from loggos.fleet.agent.inspections import ASK_S, INSPECT, Inspect, Inspection
 from loggos.fleet.agent.managed_parts import use_part
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.endpoints.workloads import FLEET_CHECK, Check
@@ -23,7 +24,6 @@ from loggos.fleet.api.references import literal_references
 from loggos.fleet.api.views import Finding
 from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
 from loggos.fleet.outcomes.findings import replica_findings, unchecked, unused_database
-from loggos.fleet.outcomes.replicas import ASK_S, INSPECT, Inspect, Inspection
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.node.api import Call, route_table, serve
 from loggos.protocols.api.rights import FleetRight

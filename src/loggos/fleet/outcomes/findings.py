@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from loggos.fleet.agent.inspections import listed_paths
 from loggos.fleet.api.views import Finding
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.specs.uses import variable_prefix
 
 if TYPE_CHECKING:
-    from loggos.fleet.outcomes.replicas import Inspection
+    from loggos.fleet.agent.inspections import Inspection
     from loggos.fleet.specs.workloads import WorkloadSpec
 
-PATHS_NAMED: Final = 3  # the most paths that one finding lists
 _ON_A_VOLUME: Final = 'Add volumes = ["data"] to the service, and have it write below $LOGGOS_VOLUME_DATA'
 
 
@@ -100,10 +100,3 @@ def _volume_advice(spec: WorkloadSpec) -> str:
 
 def _joined(names: Sequence[str]) -> str:
     return " or ".join(names)
-
-
-def listed_paths(by_task: Mapping[int, Sequence[str]]) -> str:
-    """Return the first PATHS_NAMED of all tasks' paths as a phrase."""
-    paths = sorted({path for written in by_task.values() for path in written})
-    further = " and further files" if len(paths) > PATHS_NAMED else ""
-    return ", ".join(paths[:PATHS_NAMED]) + further

@@ -12,9 +12,9 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-import msgspec
 from msgspec import structs
 
+from loggos.fleet.agent.inspections import INSPECT, INSPECT_S, Inspect, Inspection
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.agent.probes import Probe, checks_of
 from loggos.fleet.managed.names import PROXY
@@ -27,34 +27,7 @@ if TYPE_CHECKING:
     from loggos.fleet.runner.client import RunnerClient
     from loggos.fleet.state.table_rows import Task
 
-INSPECT: Final = "replica.inspect"
-INSPECT_S: Final = 10.0  # the time limit of an inspection, which exceeds the timeout of the front page
-ASK_S: Final = INSPECT_S + 2  # the timeout for another agent's reply, with 2 s beyond its inspection for the transfer
 PATH_CHARS_MAX: Final = 200  # A longer path is cut to this many characters at its end.
-
-
-class Inspect(msgspec.Struct, frozen=True):
-    """The request INSPECT, which names a replica.
-
-    With `visits`, the front page is requested too; one replica per service gets that.
-    """
-
-    task: int
-    visits: bool
-    disposable: tuple[str, ...] = ()  # patterns for files that do not count, besides those of the replica's own revision
-
-
-class Inspection(msgspec.Struct, frozen=True):
-    """How a replica's front page fails, and the data that it has written outside its volumes (runner/written_files.py)."""
-
-    page_problem: str = ""  # how the request for the front page failed, or ""
-    page_host: str = ""  # the Host header of that request
-    databases: tuple[str, ...] = ()  # the paths of SQLite databases
-    files: tuple[str, ...] = ()  # the paths of other data
-    unknown: str = ""  # why its files could not be searched
-    is_page_slow: bool = False  # the request for the front page failed by a timeout
-    page_status: int = 0  # the HTTP status with which it failed, or 0
-    is_unfinished: bool = False  # the search ran out of time
 
 
 class ReplicaInspector:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.agent.calls import Routes
 from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.api.data_guard import searchable_replicas
 from loggos.fleet.api.endpoints.written import FLEET_READ_WRITTEN, FLEET_WRITTEN, Chunk, ListWritten, ReadWritten, WrittenPage
-from loggos.fleet.outcomes.guard import searchable_replicas
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.node.api import ApiError, Call, route_table, serve
 

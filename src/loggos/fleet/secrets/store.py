@@ -12,6 +12,7 @@ from loggos.base.errors import ConfigError
 from loggos.fleet.agent.calls import Routes, allows, commit, require, require_submit
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.api.admission import require_rights_to_run
+from loggos.fleet.api.data_guard import ended_by_secrets, require_nothing_lost
 from loggos.fleet.api.endpoints.secrets import (
     SECRET_CHANGE,
     SECRET_LIST,
@@ -27,7 +28,6 @@ from loggos.fleet.api.endpoints.secrets import (
     Value,
 )
 from loggos.fleet.managed.names import SEED_PREFIX
-from loggos.fleet.outcomes.guard import ended_by_secrets, require_nothing_lost
 from loggos.fleet.rules.outdated_secrets import outdated_in
 from loggos.fleet.rules.secret_variables import as_variable, is_reserved
 from loggos.fleet.rules.supplied_variables import supplied_in
@@ -220,7 +220,7 @@ class SecretStore:
         return supplied
 
     def _protect_generated(self, names: Iterable[str]) -> None:
-        """Raise ApiError if one of these secrets has a generated value. The form of the value shows that, whoever stored it."""
+        """Raise ApiError if one of these secrets has a generated value. The form of the value shows that, also for an old secret."""
         generated = [name for name in names if _GENERATED.fullmatch(self._current(name) or b"")]
         if generated:
             what = f"{', '.join(generated)} {'has a generated value' if len(generated) == 1 else 'have generated values'}"

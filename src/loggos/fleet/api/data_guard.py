@@ -13,10 +13,9 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.agent.calls import allows, require
+from loggos.fleet.agent.inspections import ASK_S, INSPECT, Inspect, Inspection, listed_paths
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.managed.registry import UNMANAGED, managed_of
-from loggos.fleet.outcomes.findings import listed_paths
-from loggos.fleet.outcomes.replicas import ASK_S, INSPECT, Inspect, Inspection
 from loggos.fleet.rules.releases import declared_replicas, implied_secret
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.applications import scope_of
