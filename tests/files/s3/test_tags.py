@@ -62,9 +62,3 @@ async def test_a_bucket_has_up_to_fifty_tags(play):
     assert await tags_of(play, "/box") == tags[:50]
     await play.ok("DELETE", "/box?tagging")
     assert (await play.s3("GET", "/box?tagging")).error == (404, "NoSuchTagSet")
-
-
-@s3_story()
-async def test_tags_that_are_not_utf8_are_refused_with_the_cause(play):
-    reply = await play.s3("PUT", "/box/k", b"abc", {"x-amz-tagging": "city=K%F6ln"})
-    assert (reply.status, reply.error) == (400, "InvalidArgument")

@@ -98,7 +98,8 @@ def restore_path(backup: BackupReader, fs: LoggosFileSystem, path: str, target: 
     target = _checked(target, "--as")
     source = BackedUpFiles(backup)
     top = source.inode(path)
-    if target == path and not republish and (cause := _public_access(source, top, path)):
+    cause = _public_access(source, top, path) if target == path else ""
+    if cause and not republish:
         raise ConfigError(
             f"nothing was restored, because {cause} in the backup would let anyone read or list objects in {path}, even if you "
             "have removed that access since: add --republish to allow that, or name another path with --as for a private copy"

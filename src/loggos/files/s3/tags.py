@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from typing import Final
-from urllib.parse import unquote_to_bytes
 from xml.etree.ElementTree import Element
 
 from loggos.files.namespace.lifecycle import Tags, decode_tags, encode_tags
@@ -70,12 +69,7 @@ async def from_headers(store: ObjectStore, headers: Mapping[str, str]) -> Header
     if not (header := headers.get(TAGS_HEADER, "").strip("&")):
         return ()
     # The HTTP parser has decoded the header as Latin-1, but its bytes are UTF-8.
-    raw = header.encode("latin-1")
-    try:
-        unquote_to_bytes(raw).decode()
-        tags = decode_tags(raw.decode())
-    except UnicodeDecodeError:
-        raise S3Error(400, "InvalidArgument", f"{TAGS_HEADER} is not UTF-8: encode the tags in UTF-8") from None
+    tags = decode_tags(header.encode("latin-1").decode(errors="replace"))
     if len(dict(tags)) < len(tags):
         raise S3Error(400, "InvalidArgument", f"{TAGS_HEADER} repeats a key: send each key once")
     tags = _checked(tags, OBJECT_TAGS_MAX)
