@@ -125,6 +125,6 @@ def test_a_wildcard_certificate_is_issued_and_renewed_and_wrong_credentials_are_
         wait_for(lambda: not entrance.primary.records("_acme-challenge.preview.example.org", "TXT").values, "the TXT's removal")
         laptop.run("loggos fleet certificates --replace '*.preview.example.org'")
 
-    laptop.run("echo hmac-sha256:loggos:d3Jvbmc= | loggos secret set dns-key")
+    laptop.run("echo hmac-sha256:loggos:d3Jvbmc= | loggos secret set dns-key --detach")
     wait_for(lambda: "it rejects the TSIG key" in in_one_line(laptop.attempt("loggos status")[1]), "the problem", DEADLINE_S)
     assert entrance.named()

@@ -6,6 +6,7 @@ import getpass
 import json
 import secrets
 import sys
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Final
@@ -18,12 +19,15 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
+from loggos.cli.fleet.applications import find_application
 from loggos.cli.fleet.destroy import inventory_lines
+from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.releasing import await_release, require_done
-from loggos.cli.fleet.rollout import ChangeOptions, DiscardOption
+from loggos.cli.fleet.rollout import ChangeOptions, DiscardOption, await_rollout, require_success
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
 from loggos.cli.tables import show
+from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.endpoints.secrets import (
     SECRET_CHANGE,
     SECRET_LIST,
@@ -33,11 +37,12 @@ from loggos.fleet.api.endpoints.secrets import (
     Changes,
     SecretView,
 )
+from loggos.fleet.api.endpoints.workloads import FLEET_LIST
 from loggos.fleet.fleet_file.application import DERIVED_CHARS_MAX, parse_application_name
 from loggos.fleet.removal.views import Inventory, Item
-from loggos.fleet.rules.outdated_secrets import Outdated, describe_outdated
+from loggos.fleet.rules.outdated_secrets import OUTDATED_SECRET, Outdated, describe_outdated
 from loggos.fleet.rules.secret_variables import as_variable, is_variable
-from loggos.fleet.state.applications import prefix_of
+from loggos.fleet.state.applications import prefix_of, scope_of
 from loggos.security.sealing import VALUE_BYTES_MAX, Protection
 
 ENV_FILE_BYTES_MAX: Final = 256 << 10  # all of its values go into one entry of the log
@@ -93,7 +98,7 @@ def set_secret(
     """Set a secret, and update the services that receive it, one replica at a time.
 
     The value is stored byte for byte, and no command shows it again. On a terminal it is asked for. With --app, it is a
-    variable of the application's workloads, and this waits for the release that the change makes.
+    variable of the application's workloads. This waits for the update, and exits with 1 if the old value stays in use.
 
     Example: loggos secret set STRIPE_KEY --app notes
 
@@ -112,13 +117,29 @@ def set_secret(
     with fleet_client(options.cluster) as api:
         request = SECRET_SET(name=name, value=value, may_replace=replace, may_displace=replace, may_discard=discard_data)
         secret = api.send_through_election(request, is_repeatable=False)
-    if secret["protection"] == Protection.NONE:
-        warn(_NOT_ENCRYPTED)
-    if options.as_json:
-        print(json.dumps(secret))
-        return
-    updates = f" Updating {', '.join(secret['workloads'])}: see `loggos fleet ls`." if secret["workloads"] else ""
-    print(escape_controls(f"Set the secret {name} to version {secret['version']}.{updates}"))
+        if secret["protection"] == Protection.NONE:
+            warn(_NOT_ENCRYPTED)
+        updates = f" Updating {', '.join(secret['workloads'])}." if secret["workloads"] else ""
+        said = escape_controls(f"Set the secret {name} to version {secret['version']}.{updates}")
+        print(json.dumps(secret) if options.as_json else said, flush=True)
+        if options.detach or not secret["workloads"]:
+            return
+        application = find_application(api, prefix_of(scope_of(name)))  # for a name like "shop.KEY"
+        if application and application.state not in ("stopping", "stopped", "removing"):
+            require_done(*await_release(api, application.name, application.latest.number, options.timeout_s, options.as_json))
+        else:
+            _await_receivers(api, secret["workloads"], options)
+
+
+def _await_receivers(api: FleetClient, names: Sequence[str], options: ChangeOptions) -> None:
+    """Wait for the services outside applications to roll out a changed secret. Raises CommandError if one does not."""
+    receivers = api.send(FLEET_LIST(names=tuple(names)), retry_s=OUTAGE_S).workloads
+    running = (each for each in receivers if each.kind == "service" and each.state not in ("stopping", "stopped"))
+    revisions = {each.name: each.revision for each in running}
+    statuses = await_rollout(api, revisions, options.timeout_s, options.as_json)
+    for finding in (each for status in statuses for each in status.findings if each.kind == OUTDATED_SECRET):
+        warn(f"{finding.what} {finding.advice}")
+    require_success(statuses, revisions)
 
 
 @secret_app.command("import")

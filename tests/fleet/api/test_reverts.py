@@ -39,7 +39,7 @@ class Site(World):
     def __init__(self):
         super().__init__(1)
         self.version = 0
-        self.set(KEY=b"leaked", GONE=b"1", SITE=b"door")
+        self.set(KEY=b"leaked", GONE=b"1", SITE=b"sesame")
 
     def set(self, removed=(), **values):
         sealed = tuple((f"shop.{name}", value) for name, value in values.items())

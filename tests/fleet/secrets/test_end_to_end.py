@@ -81,6 +81,21 @@ def test_a_stopped_task_writes_until_it_has_ended_and_its_lock_ends_with_it(flee
         assert not cluster.lock("/stopped/lock").contenders()
 
 
+def test_a_value_with_which_a_service_fails_is_reported_as_not_in_use(fleet):
+    fleet.cli("secret", "set", "gate", input="good")
+    script = "grep -q good $LOGGOS_SECRETS/gate && exec sleep 600"
+    fleet.apply(service("gated", "sh", "-c", script, secrets=(SecretRef("gate"),), timing={"drain_ms": 1, "healthy_ms": 1}))
+    wait_for(lambda: fleet.call("fleet.show", name="gated")["status"]["state"] == "ready", "the first rollout")
+    failed = fleet.cli("secret", "set", "gate", input="bad", check=False)
+    said = "The old value of gate is still in use by gated."
+    assert failed.returncode == 1 and said in " ".join(failed.stderr.split())
+    assert said in " ".join(fleet.cli("secret", "ls").stdout.split())
+    fleet.cli("secret", "set", "gate", input="good again")
+    assert "old value" not in fleet.cli("secret", "ls").stdout
+    fleet.cli("fleet", "stop", "gated", "--remove")
+    fleet.cli("secret", "rm", "gate")
+
+
 def test_a_secret_is_a_private_file_and_changing_it_updates_its_service(fleet, tmp_path):
     assert "anyone who can read" in fleet.cli("secret", "set", "mail", input="first\n").stderr
     (tmp_path / "seen").touch()

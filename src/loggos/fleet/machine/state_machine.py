@@ -33,8 +33,7 @@ from loggos.fleet.state import applications, commands
 from loggos.fleet.state import controller_commands as decisions
 from loggos.fleet.state.artifacts import ClaimArtifact, PublishArtifact
 from loggos.fleet.state.choices import Resume, SetMaintenance, StartApplication
-from loggos.fleet.state.removal_commands import DestroyApplication, ReportDestruction, RevertKeepingSecrets
-from loggos.fleet.state.revert_commands import RestoreRelease, RestoreRevision
+from loggos.fleet.state.removal_commands import DestroyApplication, ReportDestruction
 from loggos.fleet.state.table_rows import FleetNode, NodeMark, TaskState
 
 
@@ -51,7 +50,7 @@ class FleetStateMachine(RevertHandlers, MeasurementHandlers, RotationHandlers, T
             {
                 commands.Apply: self._apply,
                 commands.Scale: self._scale,
-                commands.Revert: self._revert,
+                **self._revert_handlers(),
                 commands.Stop: self._stop,
                 commands.Restart: self._restart,
                 commands.StartRun: self._start_run,
@@ -95,7 +94,6 @@ class FleetStateMachine(RevertHandlers, MeasurementHandlers, RotationHandlers, T
                 decisions.Halt: self._halt,
                 decisions.Prune: self._prune,
                 applications.Deploy: self._deploy,
-                applications.RevertApplication: self._revert_application,
                 applications.StopApplication: self._stop_application,
                 applications.ChangeSecrets: self._change_secrets,
                 applications.AdvanceRelease: self._advance_release,
@@ -105,9 +103,6 @@ class FleetStateMachine(RevertHandlers, MeasurementHandlers, RotationHandlers, T
                 SetMaintenance: self._set_maintenance,
                 DestroyApplication: self._destroy_application,
                 ReportDestruction: self._report_destruction,
-                RevertKeepingSecrets: self._revert_application,
-                RestoreRelease: self._restore_release,
-                RestoreRevision: self._restore_revision,
             }
         )
 

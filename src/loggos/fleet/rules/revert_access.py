@@ -13,7 +13,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from loggos.fleet.managed.names import PROXY, PROXY_VARIABLES
+from loggos.fleet.managed.names import PROXY_VARIABLES
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.rules.access_variables import access_in, is_credential, own_names
 from loggos.fleet.rules.releases import listed_secrets
 from loggos.fleet.rules.revert_routes import Narrowed, with_current_password, with_current_routes
@@ -84,7 +85,7 @@ def _submitting(old: WorkloadSpec, comparison: Comparison) -> Narrowed:
 def _secret_list(old: WorkloadSpec, comparison: Comparison) -> Narrowed:
     """Keep the list of the secrets that a workload receives. Their values are not the business of these rules."""
     present = comparison.namesake(old)
-    if present is None or present.inherits_secrets or old.name == PROXY:
+    if present is None or present.inherits_secrets or managed_of(old).serves_routes:
         return Narrowed(old)
     received = {secret.name for secret in present.secrets}
     if not old.inherits_secrets and received.issuperset(secret.name for secret in listed_secrets(old)):
@@ -155,7 +156,7 @@ def _rate_limit(old: WorkloadSpec, comparison: Comparison) -> Narrowed:
 
 def _variables(old: WorkloadSpec, comparison: Comparison) -> Narrowed:
     """Keep the credentials in `env`. An environment also keeps its addresses, since the earlier ones may be production's."""
-    if old.name == PROXY:
+    if managed_of(old).serves_routes:
         return Narrowed(old)
     own = own_names(comparison.restored)
     present = {name: value for spec in comparison.peers(old) for name, value in spec.environment}
@@ -177,7 +178,7 @@ def _with_variables(old: WorkloadSpec, present: dict[str, str], names: Collectio
 def _https(old: WorkloadSpec, comparison: Comparison) -> Narrowed:
     """Keep the proxy's certificates, and the ports and the redirect that go with them."""
     present = comparison.namesake(old)
-    if old.name != PROXY or present is None:
+    if not managed_of(old).serves_routes or present is None:
         return Narrowed(old)
     variables = dict(present.environment)
     new = replace(_with_variables(old, variables, _CERTIFICATE_VARIABLES), tls=present.tls)

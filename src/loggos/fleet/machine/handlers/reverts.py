@@ -5,12 +5,13 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
-from loggos.base.state_machine import CommandRejectedError
+from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.fleet.machine.handlers.environments import EnvironmentHandlers
 from loggos.fleet.specs.levels import ACCESS_LEVEL
 from loggos.fleet.specs.workloads import WorkloadSpec
-from loggos.fleet.state.applications import prefix_of, scope_of
-from loggos.fleet.state.commands import Apply
+from loggos.fleet.state.applications import RevertApplication, prefix_of, scope_of
+from loggos.fleet.state.commands import Apply, Revert
+from loggos.fleet.state.removal_commands import RevertKeepingSecrets
 from loggos.fleet.state.revert_commands import RestoreRelease, RestoreRevision
 from loggos.fleet.state.table_rows import Revision
 
@@ -22,6 +23,16 @@ def _require_level(stamps: Stamps) -> None:
 
 class RevertHandlers(EnvironmentHandlers):
     """A restored revision keeps the user who applied it, because its tasks may act with that user's rights."""
+
+    def _revert_handlers(self) -> dict[type[Command], CommandHandler]:
+        """Return the handlers of all reverts, also of those that restore a release or a revision exactly."""
+        return {
+            Revert: self._revert,
+            RevertApplication: self._revert_application,
+            RevertKeepingSecrets: self._revert_application,
+            RestoreRelease: self._restore_release,
+            RestoreRevision: self._restore_revision,
+        }
 
     def _restore_release(self, command: RestoreRelease, index: Index, stamps: Stamps) -> int:
         _require_level(stamps)
