@@ -50,7 +50,8 @@ def test_a_running_instance_of_the_release_gets_roles_and_a_rotation(tmp_path):
 
             apply(fleet, tmp_path, f'{SHOP}roles.reports = "read"')
             assert psql(fleet, "SELECT current_user", "--role", "reports") == "reports" and works(former)
-            assert "started by an earlier release" in " ".join(fleet.cli("db", "rotate", "shop.db").stderr.split())
+            partial = fleet.cli("db", "rotate", "shop.db", check=False)
+            assert partial.returncode == 1 and "started by an earlier release" in " ".join(partial.stderr.split())
             assert (works(former), works(url_of(fleet))) == (False, True) and fleet.ready("shop.db")[0]["pid"] == launcher
 
             fleet.cli("fleet", "restart", "shop.db")

@@ -1,5 +1,6 @@
 """The number of replicas of a database whose table sets none."""
 
+import asyncio
 import json
 from pathlib import Path
 from types import SimpleNamespace
@@ -7,12 +8,19 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from loggos.databases.api.default_replicas import first_replicas, present_replicas, room_refusals
+from loggos.databases.api.default_replicas import check_replicas, first_replicas, present_replicas, room_refusals
+from loggos.fleet.api.endpoints.workloads import Submit
+from loggos.fleet.export.bundle import DATABASES_NAME, export
 from loggos.fleet.fleet_file.reader import parse_fleet_file
 from loggos.fleet.placement.tables import Tables
+from loggos.fleet.specs.workloads import Postgres
 from loggos.fleet.state.applications import Environment
 from loggos.fleet.state.table_rows import FleetNode, NodeOffer, Volume, VolumeState
+from loggos.node.api import Call
+from tests.fleet.api.test_lent_rights import submitter
+from tests.fleet.machine.world import World
 from tests.fleet.running import running_fleet
+from tests.fleet.secrets.test_fencing import CLIENT
 
 
 def specs_of(text):
@@ -58,6 +66,28 @@ def test_a_removed_database_returns_with_all_of_its_volumes(numbers, expected):
     assert present_replicas(tables, "db") == expected
 
 
+@pytest.mark.parametrize(
+    ("present", "keys", "expected"),
+    [
+        (None, "", 3),
+        (None, "replicas = 1", 1),
+        (DATABASE, "", 1),
+        (replace(DATABASE, postgres=Postgres(restore_from="a")), "", 3),
+    ],
+    ids=["new", "its table sets one", "existing", "a restored copy"],
+)
+def test_the_agent_chooses_three_only_for_a_database_that_goes_into_service(present, keys, expected):
+    world = World()
+    for node in world.machine.nodes:
+        world.machine.nodes.put(replace(node, offer=replace(node.offer, host=f"10.0.0.{node.node}", memory_mib=4_096)))
+    if present:
+        world.apply(present)
+    agent = SimpleNamespace(machine=world.machine, access=None)
+    arguments = Submit(specs_of(f"[postgres.db]\n{keys}"), default_replicas=() if keys else ("db",))
+    verdict = asyncio.run(check_replicas(agent, Call(submitter("alice"), CLIENT), arguments))
+    assert ([spec.count for spec in verdict.specs], verdict.refusals) == ([expected], ())
+
+
 def refused(nodes, text):
     specs = [replace(spec, count=3) if spec.name == "db" else spec for spec in specs_of(text)]
     return [(each.name, each.key) for each in room_refusals(Tables(nodes, (), ()), specs, (), ["db"])]
@@ -94,3 +124,9 @@ def test_one_machine_gives_one_replica_and_a_database_keeps_its_number(tmp_path)
         fleet.cli("fleet", "apply", "--detach", cwd=tmp_path)
         assert fleet.call("fleet.show", name="jobs")["spec"]["count"] == 3
         assert dry_run(fleet, tmp_path, f"{waiting}replicas = 1")[:2] == ("updated", 1)
+
+
+@pytest.mark.parametrize(("keys", "expected"), [("", 3), ("replicas = 1", 1)])
+def test_an_export_has_three_instances_unless_the_table_sets_a_number(tmp_path, keys, expected):
+    files = export(parse_fleet_file(f"[postgres.db]\n{keys}", tmp_path / "fleet.toml"), tmp_path, "shop").files
+    assert f"instances: {expected}\n" in files[DATABASES_NAME]

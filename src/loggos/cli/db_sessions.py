@@ -8,6 +8,7 @@ another role. Neither function returns: each exits with the program's exit code.
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -29,6 +30,8 @@ FAILOVER_S: Final = 35.0  # A command waits this long for a database to get a pr
 # The wait for a primary is silent for this long. Even a healthy new database needs a moment, because Patroni (its failover
 # manager) promotes a sole instance only one or two of its loops after the instance is ready.
 PROMOTION_S: Final = 5.0
+# This matches a password in a URL, in a connection string, and in the SQL for a role or a user mapping.
+_PASSWORD: Final = re.compile(r"(?i)://[^/\s:@]*:[^@\s]+@|\bpassword(=\S|\s+E?')")
 
 DatabaseName = Annotated[str, Argument(metavar="NAME", help="A database, such as notes.db")]
 RoleOption = Annotated[str, Option("--role", metavar="NAME", show_default=False, help="Sign in as this role of the fleet file")]
@@ -86,6 +89,7 @@ def psql(
     """
     if admin and role:
         raise InputError("--admin and --role name different users: leave out one")
+    _refuse_passwords(options)
     command = ["psql"]
     if not os.isatty(0):
         command.append("--set=ON_ERROR_STOP=1")
@@ -109,10 +113,16 @@ def dump(
     """
     if any(option.startswith(("-f", "--file")) for option in options or ()):
         raise InputError("pg_dump runs on a node, where its file would be deleted: write `> FILE` instead")
+    _refuse_passwords(options)
     if admin:
         run_database_session(cluster, running_database(cluster, name), ["pg_dump", *(options or ())], is_admin=True, no_tty=True)
     command = ["pg_dump", "--no-owner", "--no-privileges", *(options or ())]
     exec_command(running_database(cluster, name), command, no_tty=True, cluster=cluster)
+
+
+def _refuse_passwords(options: list[str] | None) -> None:
+    if any(map(_PASSWORD.search, options or ())):
+        raise InputError("an argument has a password, which the audit log would record: send that SQL through standard input")
 
 
 def import_dump(

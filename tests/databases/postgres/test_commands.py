@@ -47,11 +47,17 @@ def test_the_clients_have_the_version_of_the_data_and_not_the_newest(fleet):
 
 @pytest.mark.parametrize(
     ("words", "advice"),
-    [("switchover shop.db", "replicas = 3"), ("psql shop.web", "loggos db ls"), ("dump shop.db -- -f out", "> FILE")],
+    [
+        ("switchover shop.db", "replicas = 3"),
+        ("psql shop.web", "loggos db ls"),
+        ("dump shop.db -- -f out", "> FILE"),
+        ("psql shop.db -- -d postgresql://ann:secret@localhost/old", "audit log"),
+        ("import shop.db - --accept all", "encoding"),
+    ],
 )
 def test_a_mistake_gets_advice(fleet, words, advice):
     done = fleet.cli("db", *words.split(), check=False)
-    assert done.returncode and advice in done.stderr
+    assert done.returncode and advice in " ".join(done.stderr.split())
 
 
 def test_a_user_sees_only_what_it_may_view(fleet, tmp_path):

@@ -7,7 +7,7 @@ import pytest
 from loggos.databases.postgres.modules import follow_icu
 from tests.databases.postgres.kit import needs_postgres
 from tests.databases.postgres.plain import output, plain_server
-from tests.databases.postgres.test_imports import DROP_ROLES, PLAIN, imported, refusal, source
+from tests.databases.postgres.test_imports import DROP_ROLES, PLAIN, imported, refusal, run_import, source
 
 pytestmark = [pytest.mark.slow, needs_postgres]
 
@@ -148,6 +148,10 @@ def test_policies_also_hold_if_the_dump_has_no_owners_and_grants(server):
     imported(server, dump, options=[*PLAIN, "--as-role=web"])
     script = "SET shop.tenant = 1; INSERT INTO invoices (tenant) VALUES (1); SELECT count(*), all_invoices() FROM invoices"
     assert server.sql(script, "app") == "2|5"
+    further = b"-- PostgreSQL database dump\nCREATE TABLE public.other ();\n-- PostgreSQL database dump complete\n"
+    assert b"acts as web" in run_import(server, further, options=[*PLAIN, "--as-role=owner"]).stderr
+    imported(server, further, options=[*PLAIN, "--as-role=owner", "--accept=roles"])
+    assert server.sql("SELECT current_user", "app") == "web"
 
 
 def test_the_owner_keeps_its_policies_under_forced_row_security(server):

@@ -240,6 +240,9 @@ class ArchiveApi:
         except ApiError as error:
             if isinstance(error, _LateError) and asked.time_ms > status.latest_ms:  # the commits may still arrive
                 raise InputError(f"the archive of {source.name} does not reach that time yet, for {error}") from None
+            if asked.time_ms > status.latest_ms:
+                known = f"the archive of {source.name} is known to reach only {utc_text(status.latest_ms)}, for {error}"
+                raise InputError(f"{known}. Give an earlier --time, or leave it out to restore all that is archived") from None
             if not 0 < asked.time_ms < status.latest_ms or status.waiting_segments:
                 warning = f"the copy may lack what {source.name} committed after about {utc_text(status.latest_ms)}: {error}"
         # The copy gets the version of its base backup, which may be from before an upgrade.

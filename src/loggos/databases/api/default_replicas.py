@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from loggos.fleet.agent.calls import require
 from loggos.fleet.api.apply_checks import Verdict
 from loggos.fleet.api.views import Refusal
-from loggos.fleet.managed.registry import is_database
+from loggos.fleet.managed.registry import DATABASE_REPLICAS, is_database, managed_of
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.rules.constraints import admits
 from loggos.fleet.rules.releases import declared_replicas
@@ -33,9 +33,6 @@ if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
     from loggos.node.api import Call
 
-REPLICAS: Final = 3  # the fewest with which a database keeps writing after the loss of one
-_PRODUCTION: Final = ("prod", "production")  # An environment of such a name is not a copy of production, but production itself.
-
 
 async def check_replicas(agent: Agent, call: Call, arguments: Submit) -> Verdict:
     """Return the specifications with the chosen numbers, or refuse the databases whose three replicas would not fit."""
@@ -46,14 +43,23 @@ async def check_replicas(agent: Agent, call: Call, arguments: Submit) -> Verdict
         if spec.name in arguments.default_replicas and is_database(spec):
             require(agent.access, call, FleetRight.DEPLOY, spec.name)
             present = present_replicas(agent.machine, spec.name)
-            count = present or first_replicas(spec, agent.machine.nodes, arguments.environment)
-            if not present and count == REPLICAS:
+            count = present
+            if not present or _is_copy(agent.machine, spec.name):
+                count = max(present, first_replicas(spec, agent.machine.nodes, arguments.environment))
+            if count == DATABASE_REPLICAS and count > present:
                 tripled.append(spec.name)
         specs.append(replace(spec, count=count))
     if not tripled:
         return Verdict(tuple(specs))
     refusals = await asyncio.to_thread(room_refusals, Tables.of(agent.machine), specs, arguments.queues, tripled)
     return Verdict(tuple(specs), refusals)
+
+
+def _is_copy(tables: FleetTables, name: str) -> bool:
+    """Return whether `loggos db restore` has created a database, and no fleet file has put it into service yet."""
+    workload = tables.workloads.get(name)
+    spec = tables.spec_of(workload) if workload else None
+    return spec is not None and bool(managed_of(spec).source(spec))
 
 
 def present_replicas(tables: FleetTables, name: str) -> int:
@@ -64,7 +70,7 @@ def present_replicas(tables: FleetTables, name: str) -> int:
     if not numbers:
         return 0
     # Any of the volumes may have the last commits, so all must run. Two replicas would stop writing when either fails.
-    return max(max(numbers) + 1, REPLICAS) if any(numbers) else 1
+    return max(max(numbers) + 1, DATABASE_REPLICAS) if any(numbers) else 1
 
 
 def first_replicas(spec: WorkloadSpec, nodes: Iterable[FleetNode], environment: Environment | None) -> int:
@@ -73,9 +79,9 @@ def first_replicas(spec: WorkloadSpec, nodes: Iterable[FleetNode], environment: 
     Nodes with the same address are one machine, as are those of `loggos up`. A machine that is down counts, or a reboot at the
     wrong moment would leave the database with one replica for good.
     """
-    is_production = environment is None or environment.name in _PRODUCTION
+    is_production = environment is None or environment.is_production
     machines = {node.offer.host for node in nodes if admits(node, spec) and not node.is_draining}
-    return REPLICAS if is_production and len(machines) >= REPLICAS else 1
+    return DATABASE_REPLICAS if is_production and len(machines) >= DATABASE_REPLICAS else 1
 
 
 def room_refusals(
@@ -99,8 +105,8 @@ def room_refusals(
     for name in unplaced or (tripled if is_their_fault else ()):
         obstacle = with_three.obstacles.get(name, "They would leave no room for other workloads.")
         reason = (
-            f"on three machines a database gets {REPLICAS} replicas, and those do not fit. {obstacle} Make room, lower its "
-            "memory or size, or write replicas = 1, with which a lost disk loses the last writes"
+            f"on three machines a database gets {DATABASE_REPLICAS} replicas, and those do not fit. {obstacle} "
+            "Make room, lower its memory or size, or write replicas = 1, with which a lost disk loses the last writes"
         )
         refusals.append(Refusal(name, "replicas", reason))
     return tuple(refusals)

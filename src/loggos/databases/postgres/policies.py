@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.databases.postgres.differences import Difference, Kind, listed
 from loggos.databases.postgres.dump_header import AS_OWNER
-from loggos.fleet.managed.postgres.names import OWNER, SUPERUSER
+from loggos.fleet.managed.postgres.names import DATABASE, OWNER, SUPERUSER
 
 if TYPE_CHECKING:
     from loggos.databases.postgres.dump_source import Source
@@ -39,6 +39,10 @@ _MENTIONING: Final = f"""ARRAY(
     UNION SELECT oid::regproc::text FROM pg_proc
     WHERE age(xmin) <= 0 AND proowner <> '{SUPERUSER}'::regrole AND concat(prosrc, pg_get_function_sqlbody(oid)) ~* $1
     ORDER BY 1)"""
+# This returns the role as which the application's sessions act, if one is set.
+_ACTING: Final = f"""
+SELECT max(substr(entry, length('role=') + 1)) FROM pg_db_role_setting, unnest(setconfig) entry
+WHERE setrole = '{OWNER}'::regrole AND starts_with(entry, 'role=')"""
 _SESSION_USER: Final = r"\msession_user\M"
 _CURRENT_USER: Final = r"\m(current_user|current_role|pg_has_role)\M"
 
@@ -53,6 +57,10 @@ def policy_differences(psql: PsqlPipe, source: Source, roles: SourceRoles) -> It
             "application signed in to the source with --as-role NAME, followed by its groups, as in --as-role web,tenants. "
             f"If it owned the tables, write --as-role {AS_OWNER}." + (f" The dump names {listed(known)}." if known else ""),
         )
+    # Undoing an earlier import's role would lift the row-level security of that import's tables.
+    if roles.named and roles.acting == OWNER and (earlier := psql.ask(_ACTING)) not in (None, OWNER):
+        text = f"The application acts as {earlier} in this database, but had the owner's rights in the source."
+        yield Difference(Kind.ROLES, f"{text} To end that, run ALTER ROLE {OWNER} IN DATABASE {DATABASE} RESET role.")
     if roles.is_kept:
         yield from _of_named_roles(psql, source, roles)
     if roles.named and roles.acting == OWNER and not roles.replaces_all_owners:

@@ -162,11 +162,12 @@ class SourceRoles:
             create = b"CREATE ROLE %s NOINHERIT ROLE %s" % (identifier(SOURCE_ROLES), identifier(OWNER))
             yield run_if(_is_missing(SOURCE_ROLES), create)
             yield from (_grant_if_harmless(role, SOURCE_ROLES) for role in self.created)
-        if acting != OWNER and not self.grantees:
+        if acting == OWNER:
+            return
+        if not self.grantees:
             yield encoded(_GRANT_ALL.format(role=text_literal(acting)))
-        change = b"RESET role" if acting == OWNER else b"SET role = " + identifier(acting)
         for login in _LOGINS:
-            alter = b"ALTER ROLE %s IN DATABASE %s %s" % (identifier(login), DATABASE.encode(), change)
+            alter = b"ALTER ROLE %s IN DATABASE %s SET role = %s" % (identifier(login), DATABASE.encode(), identifier(acting))
             yield run_if(b"NOT " + _is_missing(login), alter)
 
     def _renamed(self, match: re.Match[bytes]) -> tuple[bytes, bytes]:

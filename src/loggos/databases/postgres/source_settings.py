@@ -132,8 +132,8 @@ def _take_settings(psql: PsqlPipe, settings: Settings, adopted: Adopted) -> None
 
     Those of the application's role become the database's too, so that queries give the same results for every role here.
     """
-    harmless = []
-    missing = []
+    harmless: list[str] = []
+    missing: list[str] = []
     for name, value in settings.items():
         context = psql.ask("SELECT context FROM pg_settings WHERE lower(name) = $1", name)
         left_out = harmless if _HARMLESS.fullmatch(name) else missing

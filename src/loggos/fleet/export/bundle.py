@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import re
 import shlex
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+import msgspec
 
 from loggos.base.errors import InputError
 from loggos.fleet.export.dialect import object_name, workload_name
@@ -19,7 +22,7 @@ from loggos.fleet.export.pods import pod_template, seconds
 from loggos.fleet.export.yaml_text import to_yaml
 from loggos.fleet.fleet_file.reader import FleetFile, Source
 from loggos.fleet.fleet_file.values import shown
-from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
+from loggos.fleet.managed.registry import DATABASE_REPLICAS, UNMANAGED, is_database, managed_of
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.applications import is_release_command
 from loggos.lib.tabular.text import describe_error
@@ -90,7 +93,7 @@ def export(file: FleetFile, folder: Path, image: str = "") -> Bundle:
         template = pod_template(spec, images[source], is_built=source.image is None, used=used)
         objects = manifests(spec, template, has_tls=has_tls, is_used=any(spec.name in each.uses for each in file.specs))
         (release if is_release_command(spec) else documents).extend(map(to_yaml, objects))
-    if databases := [each for spec in filter(is_database, file.specs) for each in export_part(managed_of(spec)).manifests(spec)]:
+    if databases := [each for spec in _databases(file) for each in export_part(managed_of(spec)).manifests(spec)]:
         files[DATABASES_NAME] = "---\n".join(map(to_yaml, databases))
         commands.append(shlex.join(["kubectl", "apply", "-f", str(folder / DATABASES_NAME)]))
     elif not documents:
@@ -103,6 +106,14 @@ def export(file: FleetFile, folder: Path, image: str = "") -> Bundle:
     found = differences(file)
     files |= {MANIFESTS_NAME: "---\n".join(documents), GUIDE_NAME: _guide(commands, found)}
     return Bundle(folder, files, commands, found)
+
+
+def _databases(file: FleetFile) -> Iterator[WorkloadSpec]:
+    """Yield the file's databases. A production database that commits on a standby gets its default for three machines."""
+    is_production = file.environment is None or file.environment.is_production
+    for spec in filter(is_database, file.specs):
+        has_default = "replicas" not in file.sections[spec.name] and managed_of(spec).is_synchronous
+        yield msgspec.structs.replace(spec, count=DATABASE_REPLICAS) if has_default and is_production else spec
 
 
 def _release_steps(spec: WorkloadSpec, path: str) -> list[list[str]]:

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
 
 DATABASES: Final[tuple[Managed, ...]] = (POSTGRES, REDIS)
+DATABASE_REPLICAS: Final = 3  # in production by default: the fewest with which a database keeps writing after the loss of one
 # The services that run Loggos's own code, by the name of their single workload. The reverse proxy is the only one.
 BUILT_IN: Final[dict[str, Managed]] = {PROXY_SERVICE.table: PROXY_SERVICE}
 WITH_TABLES: Final = (*DATABASES, *BUILT_IN.values())  # the kinds that a user can declare with a table in a fleet file

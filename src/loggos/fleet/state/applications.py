@@ -78,6 +78,11 @@ class Environment(Record, frozen=True):
     separated_since: int = 0  # the first release whose fleet file was checked for access that it would inherit, or 0
 
     @property
+    def is_production(self) -> bool:
+        """Whether its name says that it is production itself, and no copy."""
+        return self.name in ("prod", "production")
+
+    @property
     def label(self) -> str:
         """What it is, for people."""
         return f"preview {self.branch} of {self.base}" if self.branch else f"environment {self.name} of {self.base}"
