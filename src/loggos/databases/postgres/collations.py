@@ -105,7 +105,8 @@ class DefaultCollation:
             return [Difference(Kind.UNDECIDED, self._why_unknown(options))]
         # The name of the present collation stands for all of it, such as its tailored rules.
         self._wanted = self.former if self.former and self._chosen == self.former.name else wanted
-        if self._wanted != self.former and (obstacle := self._obstacle(wanted)):
+        obstacle = "" if self._wanted == self.former else self._obstacle(wanted)
+        if obstacle:
             keeping = f"or keep the database's order with --collation {(self.former or Collation()).name}"
             return [Difference(Kind.UNDECIDED, f"Text would need the collation {wanted.name}, but {obstacle}, {keeping}.")]
         if self._wanted == of_source:

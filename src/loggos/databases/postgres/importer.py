@@ -163,7 +163,8 @@ class _Attempt:
 
 def _job_differences(psql: PsqlPipe) -> list[Difference]:
     """Return a difference for the imported jobs of pg_cron that name a database or a role which does not exist here."""
-    if not psql.ask("to_regclass('cron.job') IS NOT NULL") or not (jobs := psql.ask(_FOREIGN_JOBS)):
+    jobs = psql.ask(_FOREIGN_JOBS) if psql.ask("to_regclass('cron.job') IS NOT NULL") else []
+    if not jobs:
         return []
     text = f"These jobs of pg_cron name the source's database or role, and fail until you update cron.job: {listed(jobs)}."
     return [Difference(Kind.JOBS, text)]

@@ -49,7 +49,8 @@ _CURRENT_USER: Final = r"\m(current_user|current_role|pg_has_role)\M"
 
 def policy_differences(psql: PsqlPipe, source: Source, roles: SourceRoles) -> Iterator[Difference]:
     """Yield each reason why the application could see other rows than in the source."""
-    if not roles.named and (tables := psql.ask(_BY_ROLE)):
+    tables = [] if roles.named else psql.ask(_BY_ROLE)
+    if tables:
         known = sorted({*roles.created, *roles.grantees, *source.table_owners} - {"PUBLIC"})
         yield Difference(
             Kind.UNDECIDED,
@@ -58,7 +59,8 @@ def policy_differences(psql: PsqlPipe, source: Source, roles: SourceRoles) -> It
             f"If it owned the tables, write --as-role {AS_OWNER}." + (f" The dump names {listed(known)}." if known else ""),
         )
     # Undoing an earlier import's role would lift the row-level security of that import's tables.
-    if roles.named and roles.acting == OWNER and (earlier := psql.ask(_ACTING)) not in (None, OWNER):
+    earlier = psql.ask(_ACTING) or OWNER
+    if roles.named and roles.acting == OWNER and earlier != OWNER:
         text = f"The application acts as {earlier} in this database, but had the owner's rights in the source."
         yield Difference(Kind.ROLES, f"{text} To end that, run ALTER ROLE {OWNER} IN DATABASE {DATABASE} RESET role.")
     if roles.is_kept:

@@ -41,7 +41,7 @@ class TimeSamples:
             columns = NAME.findall(target[2])
             for row in islice(rows, ROWS_MAX):
                 yield row
-                if not row.endswith(b"\n"):  # A very long row comes in parts, whose fields cannot be told apart.
+                if not row.endswith(b"\n"):  # A very long row comes in parts, whose fields cannot be separated.
                     break
                 if len(self._times) < SAMPLES_MAX and _TIME.search(row):
                     self._read(target[1], columns, row)
