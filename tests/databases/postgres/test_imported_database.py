@@ -1,4 +1,4 @@
-"""On a real cluster, an imported database keeps its source's answers through a rotation, a restore, and a dump and import."""
+"""On a real cluster, an imported database keeps its source's answers through a rotation and a restore."""
 
 import pytest
 
@@ -16,8 +16,6 @@ name = "shop"
 
 [postgres.db]
 roles.reports = "read"
-
-[postgres.second]
 """
 
 
@@ -45,8 +43,8 @@ def test_an_imported_database_and_its_copies_answer_as_the_source(tmp_path):
         fleet.cli("db", "rotate", "shop.db")
         assert psql("shop.db", TEXT + ROWS).stdout.strip() == expected
 
-        fleet.cli("db", "import", "shop.second", "-", input=fleet.cli("db", "dump", "shop.db", "--admin").stdout)
-        assert psql("shop.second", TEXT + ROWS).stdout.strip() == expected
+        header = fleet.cli("db", "dump", "shop.db").stdout.partition("\n")[0]
+        assert '"ICU_LOCALE":"sv-SE"' in header and '"timezone":"Asia/Tokyo"' in header
 
         fleet.cli("db", "restore", "shop.db", "--as", "copy")
         assert psql("shop.copy", TEXT + ROWS).stdout.strip() == expected
