@@ -122,7 +122,7 @@ def problem_kinds(cli):
     return {each["kind"] for each in json.loads(cli("status", "--json", check=False).stdout)["problems"]}
 
 
-def test_visitors_and_backups_go_on_and_the_problems_name_what_is_unsafe(tmp_path):
+def test_visitors_and_backups_continue_and_the_problems_name_what_is_unsafe(tmp_path):
     source = released(tmp_path / "released", RELEASE)
     store = tmp_path / "store"
     project = write_files(tmp_path / "shop", {"fleet.toml": FLEET_FILE, "serve.sh": SERVE})
