@@ -54,7 +54,7 @@ def save(
             running = [
                 task for task in details.tasks if task.started_wall_ms and task.state not in ("draining", "stopping", "ended")
             ]
-            listings = {replica: dict(replica.paths()) for replica in (_Replica(api, name, task.id) for task in running)}
+            listings = {replica: dict(replica.paths()) for replica in (Replica(api, name, task.id) for task in running)}
             listings = {replica: paths for replica, paths in listings.items() if paths}
             if not listings:
                 raise CommandError(Situation.NOT_FOUND, f"no running replica of {name} has written data outside its volumes")
@@ -86,7 +86,9 @@ def _next_steps(spec: WorkloadSpec, folder: Path) -> list[str]:
 
 
 @dataclass(frozen=True)
-class _Replica:
+class Replica:
+    """Reads the files of one replica."""
+
     api: FleetClient
     service: str
     task: int

@@ -130,16 +130,19 @@ def upload_data(folder: Path, api: FleetClient) -> str:
     try:
         with tempfile.TemporaryFile() as file:
             with tarfile.open(fileobj=file, mode="w:gz", compresslevel=1) as archive:
-                archive.add(folder.resolve(), ".", filter=_as_regular)
+                archive.add(folder.resolve(), ".", filter=_as_volume_entry)
             return _Uploader(api, False, lambda _: None).send(file, f"{folder} (data,")
     except OSError as error:
         raise InputError(f"{error.filename or folder} cannot be packed: {describe_error(error)}") from error
 
 
-def _as_regular(entry: tarfile.TarInfo) -> tarfile.TarInfo:
-    """Refuse what a volume's copy cannot hold."""
+def _as_volume_entry(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+    """Return an entry with the owner that a node hands over to the task. Raises InputError if a volume's copy cannot hold it."""
     if not (entry.isfile() or entry.isdir() or entry.issym()):
         raise InputError(f"{entry.name} is a hard link or a special file: replace it by a copy, or remove it")
+    entry.uid = entry.gid = 0
+    if entry.name == ".":
+        entry.mode = 0o755  # as of any new volume, since a container may have several users
     return entry
 
 

@@ -220,7 +220,7 @@ class SecretStore:
         return supplied
 
     def _protect_generated(self, names: Iterable[str]) -> None:
-        """Raise ApiError if one of these secrets has a generated value. The form of the value shows that, also for an old secret."""
+        """Raise ApiError if one of these secrets has a generated value. The form of the value shows that."""
         generated = [name for name in names if _GENERATED.fullmatch(self._current(name) or b"")]
         if generated:
             what = f"{', '.join(generated)} {'has a generated value' if len(generated) == 1 else 'have generated values'}"
