@@ -117,7 +117,8 @@ def test_a_backup_that_lacks_a_volume_is_shown_as_incomplete(tab, api):
     api.call("backup/report", location="/lacking", step="backup", name=name, warning="the backup has no current copy of db")
     expect(tab.visit("/backups").locator("tr", has_text=name)).to_contain_text("incomplete")
     expect(tab.main).to_contain_text("no current copy of db")
-    api.call("backup/report", location="/lacking", step="backup")
+    api.call("backup/report", location="/lacking", step="backup", name=name, left_out=["the volume a/0/data (backup = false)"])
+    expect(tab.visit("/backups").locator("tr", has_text=name)).to_contain_text("a/0/data (backup = false)")
     expect(tab.main).not_to_contain_text("no current copy of db")
     tab.check()
 

@@ -151,6 +151,17 @@ def create(
     conclude(manifest.outcome, as_json, details)
 
 
+def _print_omissions(summaries: list[dict[str, Any]]) -> None:
+    """Print what the backups leave out, in one line for each series of backups that are alike in that."""
+    for phrases, series in groupby(summaries, key=lambda each: each["left_out"]):
+        names = [each["name"] for each in series]
+        if len(names) == len(summaries):
+            subject = "Each backup leaves"
+        else:
+            subject = f"{names[0]} to {names[-1]} leave" if len(names) > 1 else f"{names[0]} leaves"
+        print(f"{subject} out: {left_out_words(phrases)}.")
+
+
 @backup_app.command()
 def ls(url: Url, passphrase_file: PassphraseFileOption = None, as_json: JsonOption = False) -> None:
     """List the backups, the oldest first.
@@ -174,9 +185,7 @@ def ls(url: Url, passphrase_file: PassphraseFileOption = None, as_json: JsonOpti
             for each in found
         ]
         show(f"backups of {found[-1]['cluster']}", ["name", "time", "partitions", "blocks", "size"], rows)
-        for phrases, run in groupby(found, key=lambda each: each["left_out"]):
-            first, *later = (each["name"] for each in run)
-            print(f"{first} to {later[-1]} leave" if later else f"{first} leaves", f"out: {left_out_words(phrases)}.")
+        _print_omissions(found)
         for each in found:
             for warning in each["warnings"]:
                 warn(f"{each['name']}: {warning}")

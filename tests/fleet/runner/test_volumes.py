@@ -190,7 +190,7 @@ PAUSES = """if True:
 
 
 @pytest.mark.parametrize("victim", ["nobody", "helper", "shim", "pauser"])
-def test_a_paused_replica_goes_on_whatever_becomes_of_its_helper(polling, victim):
+def test_a_paused_replica_continues_whatever_becomes_of_its_helper(polling, victim):
     volume = created(polling)
     log = polling.layout.volume(volume.key) / "log"
     replica = polling.start("while :; do date >> $LOGGOS_VOLUME_DATA/log; done & wait", volumes=(volume,))

@@ -232,7 +232,7 @@ def test_databases_that_are_written_without_rest_fit_each_other_and_their_upload
             assert found[-1] - orders(target / "audit")[-1] in (0, 1)
             assert found[-1] - int((target / "log").read_text().split()[-1]) in (0, 1)
         logged = (volume / "log").stat().st_size
-        wait_for(lambda: (volume / "log").stat().st_size > logged, "the application to go on")
+        wait_for(lambda: (volume / "log").stat().st_size > logged, "the application to continue")
 
 
 COUNTER = """

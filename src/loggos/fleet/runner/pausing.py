@@ -1,8 +1,8 @@
 """Lets the helper that copies a volume pause the volume's tasks for a moment, so that it sees their files at rest.
 
 The helper runs as the application's user, and cannot be trusted to survive. So it only asks the *pauser*, a fork that keeps the
-runner's privileges, over a socket. The pauser stops the tasks' processes with SIGSTOP, but never their shims, which go on
-enforcing leases and limits. A paused task always continues:
+runner's privileges, over a socket. The pauser stops the tasks' processes with SIGSTOP, but never their shims, which continue
+to enforce leases and limits. A paused task always continues:
 
 - The pauser resumes it on request, when the helper closes the socket, and after `PAUSE_S_MAX` in any case.
 - The runner resumes it when the helper has ended, which covers a pauser that was killed.

@@ -25,7 +25,7 @@ class ChangedError(ValueError):
 
 
 class TooLongError(ChangedError):
-    """The replica had to go on before everything was set aside."""
+    """The replica had to continue before everything was set aside."""
 
 
 class Aside(NamedTuple):
