@@ -191,6 +191,19 @@ def test_copies_end_alike_only_if_they_have_the_same_contents(volume):
     assert fingerprint("changed") != first
 
 
+def test_copies_of_an_open_database_end_alike_until_it_changes(volume):
+    def fingerprint(name):
+        restored(Scanner(volume), name=name)
+        return volume.with_name(f"{name}.tar.gz").read_bytes()[-FINGERPRINT_BYTES:]
+
+    with closing(sqlite3.connect(volume / "db", isolation_level=None)) as database:
+        database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE orders (id)")
+        first = fingerprint("first")
+        assert fingerprint("second") == first
+        database.execute("INSERT INTO orders VALUES (1)")
+        assert fingerprint("third") != first
+
+
 class SmallDisk(DiskBudget):
     """Has 100 GiB free, less a gigabyte for each byte of the archive, but for those of the write buffer."""
 

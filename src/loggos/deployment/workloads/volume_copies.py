@@ -21,6 +21,7 @@ from loggos.fleet.agent.calls import Routes, commit, require
 from loggos.fleet.agent.launch import LaunchError, account_of
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.machine.volume_copies import COPY_S, backup_settings, copy_path, declaration_of
+from loggos.fleet.managed.registry import is_database
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.helpers import FIRST_HELPER
 from loggos.fleet.runner.interface import Launch, VolumeMount
@@ -200,7 +201,7 @@ class VolumeCopies:
             prepare=(sys.executable, "-P", "-m", "loggos.fleet.volumes.archive", action, str(archive), directory, *paths),
             prepare_environment={"PYTHONPATH": os.environ.get("PYTHONPATH", "")},
             only_prepares=True,
-            may_pause=action == "pack",
+            may_pause=action == "pack" and not is_database(spec),  # which could take a pause for a failure
             priority="critical",  # A `prepare` then has the priority of services. A replica waits for this one.
             archive=str(archive),
             bundle=spec.image.sha256 if spec.image else "",

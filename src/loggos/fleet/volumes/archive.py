@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import gzip
 import os
+import resource
 import shutil
 import sys
 import tarfile
 import zlib
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import IO
 
@@ -68,6 +70,8 @@ def unpack(archive: Path, top: Path) -> None:
 if __name__ == "__main__":
     try:
         if sys.argv[1] == "pack":
+            with suppress(ValueError):  # The snapshot of each SQLite database holds three descriptors.
+                resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
             pack(Path(sys.argv[2]), Scanner(Path(sys.argv[3]), sys.argv[4:]), Pauser.inherited(os.environ))
         else:
             unpack(Path(sys.argv[2]), Path(sys.argv[3]))

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from loggos.fleet.runner.pausing import PAUSE_S_MAX, Pauser
-from loggos.fleet.volumes.file_states import VANISHED, FileState, Scanner, open_file
+from loggos.fleet.volumes.file_states import SETTLE_NS, VANISHED, FileState, Scanner, open_file
 from loggos.fleet.volumes.moment import (
     DUMP_ADVICE,
     SNAPSHOT_S,
@@ -121,6 +121,8 @@ class _Packer:
         status = path.lstat()
         if stat.S_IFMT(status.st_mode) != stat.S_IFMT(state.mode):
             raise FileNotFoundError(name)
+        if state.size >= LARGE_BYTES and not state.is_settled:  # A dump that was just written would be stored twice.
+            time.sleep(SETTLE_NS / 1e9)
         stored = state if state.is_settled else _unproven(state)
         if not stat.S_ISREG(state.mode):
             self._spool.add(name, stored, int(status.st_mtime), link=os.readlink(path) if stat.S_ISLNK(state.mode) else "")

@@ -1,7 +1,7 @@
 """Copies a SQLite database that another process is using, through SQLite's own locks and backup API.
 
-A read transaction fixes the state that is copied. In WAL mode, the application's writers continue meanwhile. With a rollback journal
-they cannot, so the caller copies such a database while the application is paused, which spares it "database is locked".
+A read transaction fixes the state that is copied. In WAL mode, the application's writers continue. With a rollback journal they
+cannot, so the caller copies such a database while the application is paused, which spares it "database is locked".
 
 This runs in a process of its own, as the volume's user, so it drops none of the application's locks. If it runs as root, SQLite
 gives any -wal and -shm files that it creates to the database's owner.
