@@ -87,11 +87,12 @@ class LocalSite:
     def __init__(self, directory: Path, python: str, environment: dict[str, str], up: subprocess.Popen[str]) -> None:
         started = json.loads(up.stdout.readline() if up.stdout else "")
         self.nodes: list[dict[str, Any]] = started["nodes"]
+        self.profile: str = started["profile"]
         self._directory = directory
         self._python = python
         self._up = psutil.Process(up.pid)
         hosts = ",".join(node["zookeeper"] for node in self.nodes)
-        self._environment = environment | {"LOGGOS_CLUSTER": hosts, "LOGGOS_PROFILE": started["profile"]}
+        self._environment = environment | {"LOGGOS_CLUSTER": hosts, "LOGGOS_PROFILE": self.profile}
 
     def loggos(self, *words: str, check: bool = True) -> Any:
         """Run a `loggos` command on this cluster, and return its JSON. With `check`, a failure raises RuntimeError."""
