@@ -10,7 +10,7 @@ itself between the scheduled ones.
 
     scheduled/         takes backups on a schedule, and runs drills
     restore/           builds a cluster from a backup
-    offsite/           copies databases' WAL to the store between backups, and takes interim backups
+    offsite/           copies WAL and changes of files to the store between backups, and takes interim backups
     partial_restore/   restores one topic, path or table into a running cluster
     records/           the schedules and results that the cluster records, and the problems that it reports about them
     capture/           takes one backup

@@ -139,9 +139,10 @@ def create(
         report.outcome = manifest.outcome
     databases = []
     with suppress(LoggosError):  # the backup is stored regardless
-        databases = [each for each in read_protections(admin.client()) if each.location == repository.location]
+        rows, _ = read_protections(admin.client())  # The other data is as recent as this backup.
+        databases = [each for each in rows if each.location == repository.location]
     if not as_json:
-        print_protections(databases)
+        print_protections(databases, [])
     else:
         totals = {"read_bytes": read_bytes, "stored_bytes": stored_bytes, "databases": protection_keys(databases)}
         print(json.dumps({**_summary(manifest), **totals, "is_encrypted": repository.has_passphrase}))

@@ -13,12 +13,13 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import msgspec
 from typer import Argument, Option
 
 from loggos.backups.offsite.drill_health import Protection, failure_remedy, protections
+from loggos.backups.offsite.endpoints import DataKind, Loss
 from loggos.backups.offsite.status import read_losses
 from loggos.backups.records.drills import Drill
 from loggos.backups.records.endpoints import BACKUP_DRILLED
@@ -37,6 +38,13 @@ from loggos.cli.framework import JsonOption
 from loggos.cli.passphrase import PassphraseFileOption, open_repository
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
+
+_DATA_NAMES: Final = {
+    DataKind.REDIS: "{}",
+    DataKind.FILES: "uploads and files",
+    DataKind.VOLUME: "volume {}",
+    DataKind.REST: "topics, tables, znodes",
+}
 
 
 def drill(
@@ -159,19 +167,19 @@ def _verdict(database: str, result: Drill) -> str:
 
 
 def status(admin: AdminOptions, as_json: JsonOption = False) -> None:
-    """Show for each database how much a disaster would lose, and how long its return took in the last drill.
+    """Show how much of each kind of data a disaster would lose, and how long each database's return took in the last drill.
 
     Example: loggos backup status
     """
     api = admin.client()
     destinations = ScheduleClient(api).destinations()
-    rows = read_protections(api)
+    rows, others = read_protections(api)
     if as_json:
         locations = [
             {"location": each.status.location, "last_backup_ms": each.complete_ms or None, "left_out": each.left_out}
             for each in destinations
         ]
-        print(json.dumps({"locations": locations, "databases": protection_keys(rows)}))
+        print(json.dumps({"locations": locations, "databases": protection_keys(rows), "data": loss_keys(others)}))
         return
     if not destinations:
         print("There is no backup, so a disaster would lose everything. Set a schedule with `loggos backup schedule URL`.")
@@ -182,17 +190,26 @@ def status(admin: AdminOptions, as_json: JsonOption = False) -> None:
             print(f"It leaves out: {left_out_words(destination.left_out)}.")
         else:
             print(f"There is no backup in {location} yet.")
-        print_protections([row for row in rows if row.location == location])
+        print_protections([row for row in rows if row.location == location], [row for row in others if row.location == location])
         schedule = destination.schedule
         if destination.databases and schedule is not None and schedule.drill_every_ms is None:
             print("Its schedule has no drills. To add them, set it again with `--drill-every 1d`.")
 
 
-def read_protections(api: AdminClient) -> list[Protection]:
-    """Return what a disaster would mean for each database that the user may view, by location."""
+def read_protections(api: AdminClient) -> tuple[list[Protection], list[Loss]]:
+    """Return what a disaster would mean for each PostgreSQL database that the user may view, and for the other data."""
     destinations = ScheduleClient(api).destinations()
-    losses = read_losses(api) if any(each.databases for each in destinations) else []
-    return protections(destinations, losses, time.time_ns() // 1_000_000)
+    losses = read_losses(api) if destinations else []
+    others = [loss for loss in losses if loss.kind is not DataKind.POSTGRES]
+    return protections(destinations, losses, time.time_ns() // 1_000_000), others
+
+
+def loss_keys(losses: Sequence[Loss]) -> list[dict[str, Any]]:
+    """Return the JSON of the losses of data other than PostgreSQL's."""
+    return [
+        {"kind": each.kind, "name": each.database, "location": each.location, "lost_ms": each.lost_ms, "omission": each.omission}
+        for each in losses
+    ]
 
 
 def protection_keys(rows: Sequence[Protection]) -> list[dict[str, Any]]:
@@ -205,21 +222,25 @@ def _json_value(value: object) -> object:
 
 
 def _loss_text(lost_ms: int | None) -> str:
-    """Return in words for how long a period the commits would be lost. None means that this is unknown."""
+    """Return in words for how long a period the writes would be lost. None means that this is unknown."""
     if lost_ms is None:
         return "unknown"
     return f"the last {_rounded_up(lost_ms)}" if lost_ms else "nothing"
 
 
-def print_protections(rows: Sequence[Protection]) -> None:
-    """Print a table of the databases at one location, and why drills have failed or not finished."""
+def print_protections(rows: Sequence[Protection], others: Sequence[Loss]) -> None:
+    """Print a table of the data at one location, and why drills have failed or not finished."""
     cells = []
     for row in rows:
         return_time = "unknown" if row.return_ms is None else _rounded_up(row.return_ms)
         last_drill = f"{row.drill.result} at {format_time(row.drill.wall_ms)}" if row.drill else "none yet"
         cells.append([row.database, _loss_text(row.lost_ms), return_time, last_drill])
+    for loss in others:
+        lost = f"everything: {loss.omission}" if loss.omission else _loss_text(loss.lost_ms)
+        cells.append([_DATA_NAMES[loss.kind].format(loss.database), lost, "", ""])
+    headings = ["data", "would lose", "return took", "last drill"] if rows else ["data", "would lose"]
     if cells:
-        show("If all machines were lost:", ["database", "would lose", "return took", "last drill"], cells)
+        show("If all machines were lost:", headings, [row[: len(headings)] for row in cells])
     for row in rows:
         # `drill` is the last drill with a verdict, and `unfinished` an attempt that could not reach one.
         for result in (row.drill, row.unfinished):

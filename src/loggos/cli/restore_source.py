@@ -72,9 +72,11 @@ class RestoreSource:
             # An idle database writes no WAL, so the store cannot show whether there were commits after this time.
             until = format_time(until_ms)
             warn(f"database {database} returns with its commits until about {until}. If it was idle after that, none are lost")
-        if restore.tail.until_ms or restore.volumes_ms != restore.manifest.wall_ms:
-            times = f"{format_time(restore.manifest.wall_ms)}, and volumes as of {format_time(restore.volumes_ms)}"
-            warn(f"uploads and other files return as of {times}")
+        if restore.tail.until_ms or restore.tail.files_ms != restore.volumes_ms:
+            times = f"{format_time(restore.tail.files_ms)}, and volumes as of {format_time(restore.volumes_ms)}"
+            warn(f"uploads, other files and Redis return as of {times}")
+        if paths := restore.tail.put_back:
+            warn(f"some deleted files return too, because restored rows may refer to them: {listed(paths)}")
         for warning in restore.tail.warnings:
             warn(warning)
         warn(f"the backup leaves out: {left_out_words(restore.left_out)}")

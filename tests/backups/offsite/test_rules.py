@@ -5,11 +5,26 @@ from msgspec.structs import replace
 
 from loggos.backups.capture.state_machine import BackupRow
 from loggos.backups.offsite.duty import StoreChecks, last_valid_ms, merged
-from loggos.backups.offsite.endpoints import Source, Survey
+from loggos.backups.offsite.endpoints import PREPARING_SLOT, FeedSurvey, SlotSurvey, Source, Survey
 from loggos.backups.offsite.job import TaskReport
-from loggos.backups.offsite.status import STALL_MS, Progress, Shipped, Task, due_tasks, losses, problems, safe_ms
+from loggos.backups.offsite.other_losses import stored_until
+from loggos.backups.offsite.status import (
+    COMMITS_PATIENCE_MS,
+    FILES_STALL_MS,
+    REMOVAL_MARGIN_MS,
+    STALL_MS,
+    Progress,
+    Shipped,
+    Task,
+    due_tasks,
+    losses,
+    problems,
+    safe_ms,
+    settled_ms,
+)
 from loggos.backups.offsite.survey import primary_position
-from loggos.backups.records.schedule import HOUR_MS, Failure
+from loggos.backups.records.schedule import HOUR_MS, Failure, Status
+from loggos.backups.records.schedule_health import Destination
 from loggos.databases.postgres.wal import SEGMENT_BYTES, key_of, replay_path
 from tests.backups.offsite.kit import history, segment
 
@@ -17,6 +32,7 @@ HISTORY = "00000002.history"
 NOW_MS = 100 * HOUR_MS
 SOURCE = Source("db", "/postgres.db/1", folder=7, revision=1, newest=segment(5), wal_files=5, lsn=6 * SEGMENT_BYTES)
 SHIPPED = Shipped(7, 1, SOURCE.chance, segment(5), NOW_MS - 42_000, judged="b")
+UP_TO_DATE = SlotSurvey(shipped=5, has_backup=True, opened_ms=1, waiting_ms=0)
 
 
 def names(text):
@@ -68,6 +84,65 @@ def state(source=SOURCE, shipped=SHIPPED, age_ms=0, files=0, is_drilling=False, 
 )
 def test_what_is_due(given, expected):
     assert due_tasks(*given, HOUR_MS) == expected
+
+
+def with_feed(slot=UP_TO_DATE, last=5, settings=0, **fields):
+    """A state at feature level 9."""
+    survey, progress, *rest = state(**fields)
+    slots = {progress.slot_name("store"): slot} if slot else {}
+    return replace(survey, feed=FeedSurvey(last, slots), settings=settings, now_ms=NOW_MS), progress, *rest
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        (with_feed(age_ms=50 * HOUR_MS), []),
+        (with_feed(None), [Task.INTERIM]),
+        (with_feed(SlotSurvey(5, False, 1, 0)), [Task.INTERIM]),
+        (with_feed(SlotSurvey(5, True, 1, NOW_MS - 44_000), last=6), []),
+        (with_feed(SlotSurvey(5, True, 1, NOW_MS - 45_000), last=6), [Task.FILES]),
+        (with_feed(SlotSurvey(5, True, 1, NOW_MS), last=20_000), [Task.FILES]),
+        (with_feed(settings=1, age_ms=59_000), []),
+        (with_feed(settings=1, age_ms=60_000), [Task.INTERIM]),
+    ],
+)
+def test_when_changes_of_files_and_settings_are_due(given, expected):
+    assert due_tasks(*given, HOUR_MS) == expected
+
+
+def test_commits_that_have_passed_uploads_are_a_problem():
+    waiting = lambda age_ms, **fields: with_feed(SlotSurvey(5, True, 1, NOW_MS - age_ms), last=6, **fields)
+    assert not list(problems(*waiting(COMMITS_PATIENCE_MS)))
+    [found] = problems(*waiting(COMMITS_PATIENCE_MS + 1))
+    assert "restored rows could lack their uploads" in found.cause
+    earlier = replace(SHIPPED, safe_ms=NOW_MS - 2 * FILES_STALL_MS)
+    assert not list(problems(*waiting(FILES_STALL_MS, shipped=earlier)))
+    assert list(problems(*waiting(FILES_STALL_MS + 1, shipped=earlier)))
+
+
+def test_a_removal_is_settled_once_every_store_has_the_commits_of_its_time():
+    survey, progress, *_ = with_feed()
+    slow = Progress(databases={"db": replace(SHIPPED, safe_ms=NOW_MS - 300_000)})
+    assert settled_ms(survey, [progress, slow], NOW_MS) == NOW_MS - 300_000 - REMOVAL_MARGIN_MS
+    assert settled_ms(survey, [progress, Progress()], NOW_MS) == NOW_MS - HOUR_MS
+    preparing = replace(survey, sources=[], feed=FeedSurvey(5, {PREPARING_SLOT: SlotSurvey(5, False, NOW_MS - 90_000, 0)}))
+    assert settled_ms(preparing, [progress], NOW_MS) == NOW_MS - 90_000 - REMOVAL_MARGIN_MS
+
+
+@pytest.mark.parametrize(
+    ("given", "is_current", "expected_ms"),
+    [
+        (with_feed(age_ms=HOUR_MS), True, NOW_MS),
+        (with_feed(age_ms=HOUR_MS), False, NOW_MS - HOUR_MS),
+        (with_feed(SlotSurvey(5, True, 1, NOW_MS - 9), age_ms=HOUR_MS), True, NOW_MS - 10),
+        (with_feed(SlotSurvey(5, False, 1, 0), age_ms=HOUR_MS), True, NOW_MS - HOUR_MS),
+        (with_feed(None, age_ms=HOUR_MS), True, NOW_MS - HOUR_MS),
+        (with_feed(rival="another cluster"), True, 0),
+    ],
+)
+def test_only_evidence_shows_that_a_store_has_the_files(given, is_current, expected_ms):
+    survey, progress, location, _ = given
+    assert stored_until(survey, Destination(Status(location=location)), progress, is_current=is_current).files_ms == expected_ms
 
 
 def test_nothing_follows_before_the_first_backup():

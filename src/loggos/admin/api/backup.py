@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -29,12 +29,14 @@ from loggos.backups.capture.endpoints import (
     StatePiece,
     may_read_keys,
 )
-from loggos.backups.capture.preparation import prepare
+from loggos.backups.capture.preparation import preparations, prepare
 from loggos.backups.capture.rehearsal import is_rehearsal
 from loggos.backups.capture.state_machine import BackupRow, EndBackup, RenewBackup
 from loggos.backups.messages import Begun
-from loggos.backups.offsite.endpoints import BACKUP_LOSSES, BACKUP_SURVEY, Loss, Survey
-from loggos.backups.offsite.positions import present_positions
+from loggos.backups.offsite.endpoints import BACKUP_FLUSH_REDIS, BACKUP_LOSSES, BACKUP_SURVEY, PREPARING_SLOT, Loss, Survey
+from loggos.backups.offsite.feed_status import EXCLUDED
+from loggos.backups.offsite.other_losses import other_losses
+from loggos.backups.offsite.positions import flush_redis, present_positions
 from loggos.backups.offsite.status import OFFSITE_LEVEL
 from loggos.backups.offsite.survey import all_losses, take_survey
 from loggos.backups.records.endpoints import BACKUP_DESTINATIONS, BACKUP_DRILLED, BACKUP_REPORT, CommandResult, Drilled
@@ -43,6 +45,8 @@ from loggos.backups.records.schedule_health import Destination
 from loggos.backups.records.volumes import uncopied_workloads
 from loggos.backups.repository.tail import is_interim
 from loggos.base.errors import NotReadyError
+from loggos.files.commands import FEED_LEVEL, CloseSlot, OpenSlot
+from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.fleet.agent.calls import allows
 from loggos.node.api import ApiError, route_table, serve
 from loggos.protocols.api.endpoint import Arguments
@@ -68,7 +72,11 @@ async def prepare_fleet(call: AdminCall, arguments: Arguments) -> dict[str, str]
     """Bring the fleet's data into Loggos files before a backup begins, and return warnings about what the backup will lack."""
     _refuse_rehearsal(call)
     replica = call.node.member.replica
-    return await prepare(call.node.config, replica.registry) if replica is not None else {}
+    if replica is None:
+        return {}
+    if replica.level >= FEED_LEVEL and FILES in replica.registry.machines and preparations(replica.registry):
+        await call.node.backups.change_feed(OpenSlot(PREPARING_SLOT, EXCLUDED))
+    return await prepare(call.node.config, replica.registry)
 
 
 async def begin(call: AdminCall, arguments: Location, *, is_interim: bool = False) -> Begun:
@@ -76,7 +84,16 @@ async def begin(call: AdminCall, arguments: Location, *, is_interim: bool = Fals
     _refuse_rehearsal(call)
     begun = await call.node.backups.begin(*msgspec.structs.astuple(arguments), is_interim=is_interim)
     call.audit("begin backup", name=begun.name, location=arguments.location)
+    if not is_interim and not begun.offline:  # With offline partitions, the client begins again.
+        await _end_preparing(call)
     return msgspec.structs.replace(begun, offers_keys=may_read_keys(call.principal))
+
+
+async def _end_preparing(call: AdminCall) -> None:
+    replica = call.node.member.replica
+    files = cast("FilesStateMachine | None", replica.registry.machines.get(FILES) if replica else None)
+    if files is not None and PREPARING_SLOT in files.feed.slots:
+        await call.node.backups.change_feed(CloseSlot(PREPARING_SLOT))
 
 
 async def read_keys(call: AdminCall, arguments: Name) -> bytes:
@@ -130,13 +147,25 @@ async def survey(call: AdminCall, arguments: Arguments) -> Survey:
 
 
 async def list_losses(call: AdminCall, arguments: Arguments) -> list[Loss]:
-    """Return what each database would lose in a disaster, for each schedule."""
+    """Return what each kind of data would lose in a disaster, for each location."""
     replica = call.node.member.replica
     if replica is None:
         return []
     clock = call.node.env.clock
-    positions = await present_positions(call.node.config, replica.registry, clock.wall_ms())
-    return all_losses(replica.registry, clock.wall_ms(), has_leader=bool(replica.leader), positions=positions)
+    registry = replica.registry
+    now_ms = clock.wall_ms()
+    has_locations = bool(call.node.backups.destinations())
+    flushed = await flush_redis(call.node.config, registry, now_ms) if has_locations else {}
+    positions = await present_positions(call.node.config, registry, now_ms)
+    is_current = bool(replica.leader) and await call.node.access.catch_up()
+    losses = all_losses(registry, clock.wall_ms(), has_leader=bool(replica.leader), positions=positions)
+    return [*losses, *other_losses(registry, clock.wall_ms(), flushed, is_current=is_current)]
+
+
+async def flush_all_redis(call: AdminCall, arguments: Arguments) -> dict[str, int]:
+    """Have each Redis put its latest writes into Loggos files, from where they are shipped."""
+    replica = call.node.member.replica
+    return await flush_redis(call.node.config, replica.registry, call.node.env.clock.wall_ms()) if replica is not None else {}
 
 
 async def list_destinations(call: AdminCall, arguments: Arguments) -> list[Destination]:
@@ -180,6 +209,7 @@ ROUTES: Final = route_table(
     serve(BACKUP_BEGIN_INTERIM, partial(begin, is_interim=True)),
     serve(BACKUP_SURVEY, survey),
     serve(BACKUP_LOSSES, list_losses),
+    serve(BACKUP_FLUSH_REDIS, flush_all_redis),
     serve(BACKUP_KEYS, read_keys),
     serve(BACKUP_RENEW, renew),
     serve(BACKUP_END, end),

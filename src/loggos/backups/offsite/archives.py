@@ -38,7 +38,6 @@ from loggos.databases.postgres.recovery_plan import RecoveryPlan, choose_generat
 from loggos.databases.postgres.wal import key_of, wal_keys
 from loggos.files.namespace.change_feed import ChangeFeed
 from loggos.files.namespace.inodes import Directory, File
-from loggos.files.namespace.tree import InodeTree
 from loggos.files.state_machine import FilesStateMachine
 from loggos.fleet.managed.archive_status import FLUSHED_ZNODE
 from loggos.fleet.managed.names import ARCHIVE_PREFIX
@@ -80,14 +79,6 @@ def latest_backup(repository: Repository, progress: Progress = no_progress) -> t
             problems = [str(error)]
         warnings.append(f"the interim backup {name} cannot be restored: {problems[0]}")
     return repository.manifest(regular), warnings
-
-
-class _Files(BackedUpFiles):
-    """The files in a backup, with access to their namespace."""
-
-    @property
-    def tree(self) -> InodeTree:
-        return self._machine.tree
 
 
 class _Record(NamedTuple):
@@ -268,9 +259,9 @@ def read_archives(repository: Repository, manifest: Manifest, *, with_tail: bool
     """Like `stored_archives`, but also return warnings about WAL in the store that belongs to none of them."""
     backup = BackupReader(repository, manifest)
     progresses = _progresses(backup)
-    files = _Files(backup)
+    files = BackedUpFiles(backup)
     # The buckets with DRILL_PREFIX hold the temporary copies of running drills.
-    buckets = [bucket for bucket in buckets_in(files.tree) if not bucket.startswith(DRILL_PREFIX)]
+    buckets = [bucket for bucket in buckets_in(files.machine.tree) if not bucket.startswith(DRILL_PREFIX)]
     known = _records(backup) if buckets else {}
     archives = {
         bucket: StoredArchive(files, repository, bucket, known.get(bucket) or _Record(bucket.removeprefix(ARCHIVE_PREFIX)))

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from loggos.backups.offsite.endpoints import Loss
+from loggos.backups.offsite.endpoints import DataKind, Loss
 from loggos.backups.records.drills import Drill, DrillRecord
 from loggos.backups.records.schedule import HOUR_MS
 from loggos.backups.records.schedule_health import Destination
@@ -45,7 +45,7 @@ def protections(destinations: Sequence[Destination], losses: Iterable[Loss], now
     `losses` covers the locations that receive the databases' WAL continuously. At any other location, a disaster would lose all
     commits since the newest complete backup.
     """
-    lost_with_wal = {(loss.location, loss.database): loss.lost_ms for loss in losses}
+    lost_with_wal = {(loss.location, loss.database): loss.lost_ms for loss in losses if loss.kind is DataKind.POSTGRES}
     rows = []
     for destination in destinations:
         location = destination.status.location

@@ -5,9 +5,9 @@ a schedule's backups. A *setting* is a versioned row of the cluster's replicated
 
 On each tick, the duty takes a `Survey` of the cluster, which has a `Source` for each PostgreSQL database. It compares that with
 each schedule's `Progress`, a setting that records what the store has, with a `Shipped` for each database. It then starts the
-tasks that are due, as child processes. SHIP copies archived WAL. INTERIM takes an *interim backup*, an extra backup for what WAL
-cannot restore. A task is postponed while a *prune* deletes old backups. A *rival* is another cluster that has taken the store's
-newest backup.
+tasks that are due, as child processes. SHIP copies archived WAL, and FILES the changes of files. INTERIM takes an *interim
+backup*, an extra backup for what those cannot restore. A task is postponed while a *prune* deletes old backups. A *rival* is
+another cluster that has taken the store's newest backup.
 
 A database begins another *generation* when it is created, recovered or upgraded. A generation is identified by `folder`, the id
 of its folder of archived WAL. The duty notes when each primary was at which position (LSN) in its WAL. These *samples* give
@@ -29,7 +29,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from loggos.backups.offsite.endpoints import BACKUP_SURVEY, FEED_CLOSE, FEED_SETTLE, Source, Survey
+from loggos.backups.offsite.endpoints import BACKUP_SURVEY, FEED_CLOSE, FEED_SETTLE, PREPARING_SLOT, Source, Survey
 from loggos.backups.offsite.first_copies import FirstCopies, copy_volumes
 from loggos.backups.offsite.job import Job, JobProcess, TaskReport
 from loggos.backups.offsite.status import OFFSITE, Progress, Shipped, Task, due_tasks, safe_ms, settled_ms
@@ -73,7 +73,8 @@ def run(context: DutyContext) -> None:
             with suppress(*_NOT_DONE):  # There is no quorum, or another node was faster. The next tick tries again.
                 survey = _tick(context, workers, samples)
                 first_copies.tick(survey.uncopied if workers and survey.backups and context.is_leader else ())
-                has_waiting_files = survey.feed is not None and any(slot.behind_ms for slot in survey.feed.slots.values())
+                slots = [survey.slot(worker.slot) for worker in workers.values()]
+                has_waiting_files = any(slot.behind_ms for slot in slots if slot is not None)
                 if not survey.sources and not has_waiting_files:
                     wait_s *= _IDLE_TICK_FACTOR
             is_busy = any(worker.processes for worker in workers.values())
@@ -112,7 +113,7 @@ def _tend_feed(context: DutyContext, workers: list[_Worker], survey: Survey, now
     """Close the slots of schedules that are gone, and settle the removals of files that no restore needs to undo."""
     if survey.feed is None:
         return
-    for name in survey.feed.slots.keys() - {worker.slot for worker in workers}:
+    for name in survey.feed.slots.keys() - {PREPARING_SLOT, *(worker.slot for worker in workers)}:
         # This node may not have learned of a schedule yet, but then its slot is young.
         if not workers or now_ms - survey.feed.slots[name].opened_ms > 1_000 * _CLAIM_S:
             context.admin.send(FEED_CLOSE(name), timeout_s=CALL_TIMEOUT_S)
@@ -153,7 +154,8 @@ def merged(progress: Progress, task: Task, report: TaskReport) -> Progress:
             databases[name] = _merged_database(present, task, reported)
         elif task is Task.INTERIM:  # Only a backup brings a new generation into the store.
             databases[name] = reported
-    progress = replace(progress, databases=databases)
+    redis = {name: max(until_ms, progress.redis.get(name, 0)) for name, until_ms in report.progress.redis.items()}
+    progress = replace(progress, databases=databases, redis=progress.redis | redis)
     if report.has_checked_store:
         progress = replace(progress, rival=report.progress.rival)
     if task is Task.INTERIM and not report.error:
@@ -311,9 +313,13 @@ class _Worker:
             if until_ms > shipped.safe_ms + _IDLE_RECORD_MS and not sources[name].has_left(shipped.segment):
                 databases[name] = replace(shipped, safe_ms=until_ms)
         failures = dict(progress.failures)
-        if survey.slot(self.slot) is None:  # The interim backup that opens it again has the changes that could not be shipped.
+        slot = survey.slot(self.slot)
+        if slot is None:  # The interim backup that opens it again has the changes that could not be shipped.
             failures.pop(Task.FILES, None)
-        return replace(progress, databases=databases, failures=failures)
+        redis = {name: until_ms for name, until_ms in progress.redis.items() if name in survey.redis}
+        if slot is not None and not slot.behind_ms:  # The store has all that the archives have.
+            redis |= {name: at_ms for name, at_ms in survey.redis.items() if at_ms > redis.get(name, 0) + _IDLE_RECORD_MS}
+        return replace(progress, databases=databases, redis=redis, failures=failures)
 
     def _due(self, survey: Survey, progress: Progress, now_ms: int) -> list[Task]:
         """Return the tasks that this node should start now."""

@@ -8,6 +8,7 @@ position in the WAL. Patroni, which manages PostgreSQL's fail-over, records the 
 version of the cluster's protocol from which it is served.
 """
 
+from enum import StrEnum
 from types import NoneType
 from typing import Final
 
@@ -20,6 +21,9 @@ from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import Right
 
 TIMELINE_DIGITS: Final = 8  # The name of a WAL segment begins with its timeline, in this many hexadecimal digits.
+# This slot of the change feed has no reader. It is open from when databases and volumes are saved for a backup until that backup
+# begins, so that the backup has the files that were removed meanwhile. The feed closes it after an hour at the latest.
+PREPARING_SLOT: Final = "preparing"
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -92,6 +96,7 @@ class Survey(msgspec.Struct, frozen=True):
     hosts: tuple[str, ...] = ()  # the nodes' addresses for ZooKeeper clients
     feed: FeedSurvey | None = None
     settings: int = 0
+    redis: dict[str, int] = {}  # for each Redis that archives its writes, the time before which Loggos files have all of them
     now_ms: int = 0
 
     @property
@@ -112,8 +117,21 @@ class Survey(msgspec.Struct, frozen=True):
         return max((row.name for row in self.complete_backups(location)), default="")
 
 
+class DataKind(StrEnum):
+    """The kinds of data that reach a store each in their own way. The values appear in JSON output."""
+
+    POSTGRES = "postgres"
+    REDIS = "redis"
+    FILES = "files"
+    VOLUME = "volume"
+    REST = "rest"  # topics, tables, znodes, workloads and users
+
+
 class Loss(msgspec.Struct, frozen=True):
-    """What a database would lose at most if only `location` survived: `lost_ms` of commits, or an unknown amount for None."""
+    """What some data would lose at most if only `location` survived: `lost_ms` of writes, or an unknown amount for None.
+
+    `database` is the name of the database or volume, and "" for the other kinds.
+    """
 
     location: str
     database: str
@@ -121,6 +139,8 @@ class Loss(msgspec.Struct, frozen=True):
     safe_ms: int = 0  # The location has all commits up to this Unix time.
     segment: str = ""  # the last WAL segment that a recovery from the location reaches
     error: str = ""  # why the location is falling behind, or ""
+    kind: DataKind = DataKind.POSTGRES
+    omission: str = ""  # why backups have nothing of a volume, or ""
 
     @property
     def text(self) -> str:
@@ -174,5 +194,7 @@ FEED_ADVANCE: Final = Endpoint("backup/feed/advance", Right.ADMIN, Advance, None
 FEED_SETTLE: Final = Endpoint("backup/feed/settle", Right.ADMIN, Until, NoneType, level=9)
 FEED_READ: Final = Endpoint("backup/feed/read", Right.ADMIN, SlotName, FeedPage, level=9)
 FEED_DATA: Final = Endpoint("backup/feed/data", Right.ADMIN, Content, bytes, level=9)
+# Has each Redis put its latest writes into Loggos files. Returns, for those that did, the time before which all writes are there.
+BACKUP_FLUSH_REDIS: Final = Endpoint("backup/flush-redis", Right.ADMIN, Arguments, dict[str, int], level=9)
 BACKUP_SURVEY: Final = Endpoint("backup/survey", Right.ADMIN, Arguments, Survey, level=7)
 BACKUP_LOSSES: Final = Endpoint("backup/losses", Right.BACKUP, Arguments, list[Loss], level=7)

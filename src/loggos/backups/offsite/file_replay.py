@@ -25,6 +25,7 @@ from loggos.files.namespace.tree import ResolvedPath
 from loggos.files.restore import write_block
 from loggos.files.state_machine import FilesStateMachine
 from loggos.files.store import block_format
+from loggos.fleet.managed.redis.names import ARCHIVE_PREFIX as REDIS_ARCHIVE_PREFIX
 
 _BLOCK_BYTES: Final = 64 << 20  # A block is assembled in memory. With the limit on extents, this allows files of 1 TiB.
 _REPLAYING: Final = -1  # takes the place of a lease, and keeps a block until the files that use it exist
@@ -152,19 +153,26 @@ class FileReplay:
         first = feed.first_unsettled()
         restored = []
         for removal in list(feed.removals):
-            if first is not None and removal.number >= first.number and removal.wall_ms > since_ms:
+            is_unsettled = first is not None and removal.number >= first.number
+            # Redis merges the pieces of its archive, and no row refers to them.
+            if is_unsettled and removal.wall_ms > since_ms and not removal.path.startswith(f"/{REDIS_ARCHIVE_PREFIX}"):
                 for path, node in list(traversal.descendants(self._tree, removal.path, feed.inode_of(removal))):
-                    if self._put_if_free(path, node, removal.wall_ms) and isinstance(node, File):
-                        restored.append(path)
+                    if self.is_free(path):
+                        self.put_copy(path, node, removal.wall_ms)
+                        if isinstance(node, File):
+                            restored.append(path)
         return restored
 
-    def _put_if_free(self, path: str, node: Inode, now_ms: int) -> bool:
+    def is_free(self, path: str) -> bool:
+        """Return whether something can be created at a path."""
         resolved = self._tree.resolve(paths.split(path))
-        if resolved.node is not None or resolved.has_file_ancestor:
-            return False
+        return resolved.node is None and not resolved.has_file_ancestor
+
+    def put_copy(self, path: str, node: Inode, now_ms: int) -> None:
+        """Create a file, or an empty directory, at a free path. Missing parents get the inode's owner."""
+        resolved = self._tree.resolve(paths.split(path))
         parent = resolved.directories[-1]
         resolved = self._files.names.make_parents(Caller(node.owner, is_super=True), resolved, parent.mode, None, now_ms)
         number = self._files.ids.next()  # After a move, the inode still has its id at the other path.
         copy = replace(node, id=number) if isinstance(node, File) else without_contents(replace(node, id=number))
         self._put(resolved, copy, now_ms)
-        return True

@@ -77,21 +77,21 @@ class FileShipper:
                 reason = str(error)
         raise BackupError(f"cannot read the changed files: {reason}")
 
-    def precede_commits(self) -> None:
-        """Return once the store has the present entries, so that the commits before this call will find their uploads.
+    def precede_commits(self) -> bool:
+        """Return True once the store has the present entries, so that the commits before this call will find their uploads.
 
         Small pages are shipped here, and larger ones by another process. If the entries have waited too long, this records in the
-        store that they are missing, and returns.
+        store that they are missing, and returns False.
         """
         survey = self._api.send(BACKUP_SURVEY())
         if survey.feed is None:
-            return
+            return False
         wanted = survey.feed.last
         give_up_s = time.monotonic() + COMMITS_PATIENCE_MS / 1000  # in case the cluster's clock is set back
         is_shipping_here = True
         while (slot := survey.slot(self._slot)) is not None:
             if slot.has_backup and slot.shipped >= wanted:
-                return
+                return True
             if survey.now_ms - slot.behind_ms > COMMITS_PATIENCE_MS or time.monotonic() > give_up_s:
                 break
             is_shipping_here = is_shipping_here and self._ship_small_page()
@@ -101,6 +101,7 @@ class FileShipper:
             survey = self._api.send(BACKUP_SURVEY())
         # Without a slot, there may be changes that have no number.
         mark_needed(self._repository, self._cluster_id, survey.last_backup, wanted if slot else wanted + 1)
+        return False
 
     def _ship_small_page(self) -> bool:
         """Ship the next page if it has little data, and return whether that was done."""

@@ -1,8 +1,8 @@
-"""Asks PostgreSQL primaries for their position in the WAL, before a user is shown that a disaster would lose no commit.
+"""Asks the primaries of databases how far they have written, before a user is shown that a disaster would lose nothing.
 
 A database would lose nothing if the backups' store has its WAL up to the primary's position. The cluster's replicated state has
 that position only as Patroni, the fail-over manager, last recorded it. The record is a second old, or older if Patroni hangs, so
-it may miss recent commits.
+it may miss recent commits. The record of a Redis is older still, so Redis is asked to archive its latest writes.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from loggos.backups.capture.preparation import node_fleet_client
-from loggos.backups.offsite.survey import all_losses, take_survey
+from loggos.backups.offsite.survey import all_losses, redis_archives, take_survey
 from loggos.base.errors import LoggosError
-from loggos.databases.api.endpoints import DB_POSITION
-from loggos.fleet.managed.archive_status import POSITION_S
+from loggos.databases.api.endpoints import DB_FLUSH, DB_POSITION
+from loggos.fleet.managed.archive_status import POSITION_S, REDIS_FLUSH_S
 
 if TYPE_CHECKING:
     from loggos.node.config import NodeConfig
@@ -33,6 +33,22 @@ async def present_positions(config: NodeConfig, registry: StateMachineRegistry, 
     names = [source.database for source in take_survey(registry, now_ms).sources if source.is_running and source.database in safe]
     positions = await asyncio.gather(*(asyncio.to_thread(_ask_primary, config, name) for name in names))
     return dict(zip(names, positions, strict=True))
+
+
+async def flush_redis(config: NodeConfig, registry: StateMachineRegistry, now_ms: int) -> dict[str, int]:
+    """Have each Redis put its writes into Loggos files. Return `now_ms` for each that has done so, by name."""
+    names = [each.name for each in redis_archives(registry, now_ms) if each.is_running]
+    results = await asyncio.gather(*(asyncio.to_thread(_flush, config, name) for name in names))
+    return {name: now_ms for name, is_flushed in zip(names, results, strict=True) if is_flushed}
+
+
+def _flush(config: NodeConfig, name: str) -> bool:
+    try:
+        with node_fleet_client(config) as fleet:
+            fleet.send(DB_FLUSH(name), timeout_s=2 * REDIS_FLUSH_S)
+    except LoggosError:  # A Redis that stays behind is a problem of its own.
+        return False
+    return True
 
 
 def _ask_primary(config: NodeConfig, name: str) -> int:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from loggos.backups.offsite.endpoints import BACKUP_LOSSES, Loss, SlotSurvey, Source, Survey
+from loggos.backups.offsite.endpoints import BACKUP_LOSSES, PREPARING_SLOT, Loss, SlotSurvey, Source, Survey
 from loggos.backups.records.schedule import HOUR_MS, Failure, row_name
 from loggos.base.durations import duration
 from loggos.databases.postgres.wal import covers
@@ -90,6 +90,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     files: int = 0  # the checksum `Survey.files` before the last interim backup. A different one means that files have changed.
     settings: int = 0  # likewise for `Survey.settings`
     databases: dict[str, Shipped] = {}
+    redis: dict[str, int] = {}  # for each Redis, the time before which the store has all of its writes
     failures: dict[Task, Failure] = {}  # With a count of 0, the task has waited for a prune from `wall_ms` to `retry_ms`.
     rival: str = ""  # why the store is another cluster's (rival.py), or ""
 
@@ -178,6 +179,8 @@ def settled_ms(survey: Survey, progresses: Sequence[Progress], now_ms: int) -> i
     """
     shipments = [progress.of(source) for progress in progresses for source in survey.sources]
     commits_ms = min((shipped.safe_ms if shipped else 0 for shipped in shipments), default=now_ms)
+    if preparing := survey.slot(PREPARING_SLOT):
+        commits_ms = min(commits_ms, preparing.opened_ms)
     return max(commits_ms - REMOVAL_MARGIN_MS, now_ms - HOUR_MS)
 
 

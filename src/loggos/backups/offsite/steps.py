@@ -20,6 +20,7 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -35,7 +36,7 @@ from loggos.backups.capture.take_backup import take_backup
 from loggos.backups.child import describe_crash, end_with_monitor
 from loggos.backups.messages import BackupError
 from loggos.backups.offsite.archives import STAMP
-from loggos.backups.offsite.endpoints import BACKUP_SURVEY, FEED_ADVANCE, FEED_OPEN, Source, Survey
+from loggos.backups.offsite.endpoints import BACKUP_FLUSH_REDIS, BACKUP_SURVEY, FEED_ADVANCE, FEED_OPEN, Source, Survey
 from loggos.backups.offsite.file_shipping import FileShipper
 from loggos.backups.offsite.job import Job, TaskReport
 from loggos.backups.offsite.rival import claim_or_yield, unknown_backup
@@ -74,6 +75,7 @@ class _Findings:
     """What a task has established so far. It is reported even if the task fails afterwards."""
 
     shipped: dict[str, Shipped] = field(default_factory=dict)  # what is safe in the store, by database
+    redis: dict[str, int] = field(default_factory=dict)  # as in `Progress`
     rival: str | None = None  # why the store is a rival's, "" without a rival, or None until the task has checked
 
 
@@ -145,7 +147,19 @@ class _Steps:
 
     def ship_files(self) -> TaskReport:
         """Copy the further changes of files to the store."""
-        return self._checking_store(self._shipper.ship)
+        return self._checking_store(self._ship_files)
+
+    def _ship_files(self) -> None:
+        flushed = self._flush_redis()
+        self._shipper.ship()
+        self._findings.redis |= flushed
+
+    def _flush_redis(self) -> dict[str, int]:
+        """Have each Redis put its latest writes into the files that are about to be shipped."""
+        with suppress(LoggosError):  # Nothing else waits for Redis.
+            if self._survey.redis:
+                return self._api.send(BACKUP_FLUSH_REDIS())
+        return {}
 
     def _checking_store(self, work: Callable[[], None]) -> TaskReport:
         repository = self._repository
@@ -197,8 +211,10 @@ class _Steps:
         sizes[key_of(shipped.segment)] = 0  # The replay starts there, even if the archive no longer has that segment.
         replayed = replay_path(sizes, shipped.segment, partial(self._read, source))
         names = [name for name in replayed if name != shipped.segment]
-        if names:
-            self._shipper.precede_commits()
+        if names:  # The uploads and jobs that these commits refer to go first.
+            flushed = self._flush_redis()
+            if self._shipper.precede_commits():
+                self._findings.redis |= flushed
         # Each file is stored under the name of the last backup that has begun. The survey is taken after the listing, so any
         # later backup contains all of these files itself.
         last_backup = self._take_survey().last_backup
@@ -292,7 +308,7 @@ def carry_out(job: Job, api: AdminClient) -> TaskReport:
         report = TaskReport(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
     except Exception as error:
         report = TaskReport(error=describe_crash(error))
-    progress = replace(report.progress, databases=findings.shipped, rival=findings.rival or "")
+    progress = replace(report.progress, databases=findings.shipped, redis=findings.redis, rival=findings.rival or "")
     return replace(report, progress=progress, has_checked_store=findings.rival is not None)
 
 

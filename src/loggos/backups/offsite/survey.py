@@ -30,6 +30,7 @@ from loggos.backups.records.schedule import row_name
 from loggos.coordination.commands import MACHINE_ID
 from loggos.databases.postgres.generation_record import GENERATION_ZNODE, founded_generation
 from loggos.databases.postgres.wal import SEGMENT_BYTES, segments_in
+from loggos.databases.redis.freshness import Freshness, redis_freshness
 from loggos.files.commands import FEED_LEVEL
 from loggos.files.ids import ROOT
 from loggos.files.namespace import paths
@@ -85,7 +86,15 @@ def take_survey(registry: StateMachineRegistry, now_ms: int) -> Survey:
     survey = Survey(sources, backups, changes if files.tree.root.children else 0, is_drilling, now_ms=now_ms)
     if registry.stamps.level < FEED_LEVEL:  # Nodes of the earlier release would drop these fields from the progress.
         return survey
-    return replace(survey, feed=survey_feed(files.feed), settings=_settings_checksum(registry, fleet, files.tree))
+    redis = {each.name: each.archived_ms or 0 for each in redis_archives(registry, now_ms) if not each.is_cache}
+    return replace(survey, feed=survey_feed(files.feed), settings=_settings_checksum(registry, fleet, files.tree), redis=redis)
+
+
+def redis_archives(registry: StateMachineRegistry, now_ms: int) -> list[Freshness]:
+    """Return how recent the archive of each Redis is."""
+    fleet = cast("FleetTables | None", registry.machines.get(FLEET))
+    znodes = cast("CoordinationStateMachine", registry.machines[MACHINE_ID]).tree
+    return list(redis_freshness(fleet, znodes, now_ms)) if fleet else []
 
 
 def _settings_checksum(registry: StateMachineRegistry, fleet: FleetTables | None, tree: InodeTree) -> int:

@@ -44,12 +44,12 @@ class BackedUpFiles:
 
     def __init__(self, backup: BackupReader) -> None:
         self.backup = backup
-        self._machine = backup.load(FilesStateMachine())
+        self.machine = backup.load(FilesStateMachine())
         self._pieces = {block.id: block.pieces for block in backup.manifest.blocks}
 
     def inode(self, path: str) -> Inode:
         """Return the file or directory at a path. Raises BackupError if there is none."""
-        tree = self._machine.tree
+        tree = self.machine.tree
         node = tree.resolve(paths.split(path)).node if ROOT in tree.directories else None
         if node is None:
             raise self.backup.missing(f"path {path}")
@@ -62,7 +62,7 @@ class BackedUpFiles:
             path, node = pending.pop()
             yield path, node
             if isinstance(node, Directory):
-                pending += [(f"{path}/{name}", child) for name, child in self._machine.tree.page(node, "", node.children)]
+                pending += [(f"{path}/{name}", child) for name, child in self.machine.tree.page(node, "", node.children)]
 
     def read(self, file: File, skipped_bytes: int = 0) -> Iterator[bytes]:
         """Yield the verified contents of a file, without its first `skipped_bytes`."""
@@ -72,7 +72,7 @@ class BackedUpFiles:
             skipped_bytes = max(skipped_bytes - length, 0)
 
     def _read_block(self, block: int, start: int, end: int) -> bytes:
-        chunk_bytes = self._machine.blocks.all[block].piece
+        chunk_bytes = self.machine.blocks.all[block].piece
         first, skipped = divmod(start, chunk_bytes - block_format.SUM_BYTES)
         last = block_format.count(end, chunk_bytes)
         stored = b"".join(self._read_stored(block, first * chunk_bytes, last * chunk_bytes))

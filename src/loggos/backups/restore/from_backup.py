@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from loggos.backups.capture.rehearsal import mark_as_rehearsal
 from loggos.backups.capture.state_machine import BACKUPS, BackupsStateMachine
 from loggos.backups.messages import BackupError, state_chunks
+from loggos.backups.offsite.file_replay import BlockWriter
 from loggos.backups.offsite.restoring import TailRestore
 from loggos.backups.offsite.status import OFFSITE
 from loggos.backups.records.records import withdraw_full_requests
@@ -34,7 +35,8 @@ from loggos.backups.restore.first_start import ORIGINAL_FILE
 from loggos.backups.restore.original import Succession
 from loggos.backups.restore.recovery import end_sessions, fence_data_processes, offline_registry
 from loggos.backups.restore.resealing import SealedValues, listed
-from loggos.backups.stores.store import StoreError
+from loggos.backups.restore.volume_uploads import put_back_uploads
+from loggos.backups.stores.store import StoreError, StoreUnavailableError
 from loggos.base.errors import ConfigError, DamageError, InternalError, OutOfSpaceError, StorageError
 from loggos.base.ids import NO_NODE, Slot
 from loggos.base.recovery_floor import RecoveryFloor
@@ -382,12 +384,22 @@ class Restore:
             # The former cluster may have used the next ids.
             self._files.ids.table.put(LastId(RecoveryFloor(time.time_ns() // 1_000_000 - 1_000).next_id(self._files.ids.last)))
             self.tail.add(self._files, path)
+            self._put_back_uploads(path)
             for folder in (PARTITIONS_FOLDER, BLOCKS_FOLDER):
                 await env.disk.sync_dir(folder)
             return await directory_id(env)
         finally:
             pieces.close()
             await env.close()
+
+    def _put_back_uploads(self, path: Path) -> None:
+        try:
+            blocks = BlockWriter(self._files, path)
+            self.tail.put_back += put_back_uploads(self._registry, self._repository, self.manifest, blocks)
+        except StoreUnavailableError:
+            raise
+        except BackupError as error:  # The rest of the cluster is worth restoring.
+            self.tail.warnings.append(f"a restored volume may refer to uploads that were deleted after its copy: {error}")
 
     def _read(self, pieces: Sequence[Piece]) -> Generator[bytes, None, None]:
         try:
