@@ -1,5 +1,6 @@
 """Real clusters ship archives of ordinary files to a folder, and are restored from it."""
 
+import random
 import shutil
 import statistics
 import subprocess
@@ -12,7 +13,8 @@ import pytest
 from loggos.backups.capture.session import BackupSession
 from loggos.backups.capture.take_backup import take_backup
 from loggos.backups.offsite.archives import latest_backup, stored_archives, tail_problems
-from loggos.backups.offsite.status import OFFSITE
+from loggos.backups.offsite.endpoints import DataKind
+from loggos.backups.offsite.status import OFFSITE, read_losses
 from loggos.backups.repository.repository import Repository
 from loggos.backups.repository.repository_lock import RepositoryLock
 from loggos.backups.repository.tail import is_interim, tail_files
@@ -278,6 +280,77 @@ def test_a_base_backup_that_ends_during_a_backup_does_not_count_as_stored(machin
     take_backup(BackupSession(site.api), opened(folder), repair)
     wait_for(lambda: not stored(folder).obstacle, "an interim backup has the base backup", poll_s=1)
     site.await_shipped(segment(1))
+
+
+def test_a_tail_begins_where_the_last_regular_backup_ends(machine, tmp_path):
+    folder = tmp_path / "store"
+    site = start(machine("only"))
+    site.found(segment(1))
+    schedule(site, folder)
+    site.await_shipped(segment(1))
+    # As just after a first backup, nothing is shipped until an interim backup is taken, and that comes after another segment.
+    with RepositoryLock(opened(folder), "prune"):
+        [row] = site.api.call("settings/list", kind=OFFSITE)
+        site.api.call("settings/put", kind=OFFSITE, name=row["name"], value={})
+        wait_for(lambda: site.api.call("settings/list", kind=OFFSITE)[0]["value"].get("failures"), "the interim backup waits")
+        site.archive(segment(2))
+    site.await_shipped(segment(2))
+    site.archive(segment(3))
+    site.await_shipped(segment(3))
+    drilled = stored_archives(opened(folder), BackupDrills(opened(folder)).manifest)["postgres.db"]
+    list(drilled.tail())
+    assert (drilled.last_segment, drilled.gap) == (segment(3), "")
+
+
+def test_changes_of_files_follow_through_a_restart_an_erasure_and_a_prune(machine, tmp_path):
+    folder = tmp_path / "store"
+    only = machine("only")
+    site = start(only)
+    site.found(segment(1))
+    site.put("/uploads/before", b"from before the backup")
+    schedule(site, folder)
+    site.await_shipped(segment(1))
+    await_files(site)
+    idle = sorted(folder.rglob("*"))
+
+    large = random.Random(0).randbytes(20 << 20)
+    site.put("/uploads/large", large)
+    site.put("/uploads/secret", b"to be erased")
+    site.cli("fs", "rm", "/uploads/secret")
+    site.cli("erase", "file", "/uploads/secret", "--yes")
+    only.kill()
+    site = Site(only.start_again()["profile"])
+    site.put("/uploads/brief", b"deleted a moment later")
+    site.archive(segment(2))
+    site.await_shipped(segment(2))
+    assert restored_files(machine("first"), folder).keys() == {"before", "large", "brief"}, "uploads leave before commits"
+    site.cli("fs", "rm", "/uploads/brief")
+    await_files(site)
+    assert {path.relative_to(folder).parts[0] for path in set(folder.rglob("*")) - set(idle)} == {"files", "wal"}
+    expected = {"before": b"from before the backup", "large": large, "brief": b"deleted a moment later"}
+    assert restored_files(machine("second"), folder) == expected
+    site.cli("backup", "verify", folder)
+
+    damaged = shutil.copytree(folder, tmp_path / "damaged")
+    next(damaged.glob("files/*/*.0")).unlink()
+    assert "is missing" in tail_problems(opened(damaged))[0]
+    assert "the latest changes of files are left out" in report_of_restore(damaged, tmp_path / "gap", "--rehearsal")
+
+    site.cli("backup", "schedule", "run")
+    site.cli("backup", "prune", folder, "--keep", 1)
+    assert not list(folder.glob("files/*/*.0"))
+
+
+def await_files(site):
+    is_safe = lambda: any(loss.kind is DataKind.FILES and loss.lost_ms == 0 for loss in read_losses(site.api))
+    wait_for(is_safe, "the store has the files", 240, poll_s=0.5)
+
+
+def restored_files(machine, folder):
+    site = start(machine, "--restore", folder, "--rehearsal")
+    found = {name: site.read(f"/uploads/{name}") for name in ("before", "large", "secret", "brief")}
+    machine.erase()
+    return {name: content for name, content in found.items() if content is not None}
 
 
 def test_a_wal_file_takes_one_request(machine, tmp_path):

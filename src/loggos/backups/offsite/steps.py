@@ -280,12 +280,18 @@ class _Steps:
     def _start_of_tail(self, source: Source) -> Shipped:
         """Return from where a database's WAL is shipped after the interim backup that is about to begin.
 
-        A tail without a gap continues where it is, so that it also follows the earlier backups.
+        A tail without a gap continues where it is, so that it also follows the earlier backups. A first tail begins where the
+        last regular backup ends, because drills use that backup.
         """
         shipped = self._job.progress.of(source)
         if shipped is not None and shipped.segment and not shipped.gap_at:
             return replace(shipped, revision=source.revision, chance=source.chance)
-        segment = plan_recovery(self._contents(source), source.generation).last_segment
+        plan = plan_recovery(self._contents(source), source.generation)
+        backups = self._survey.complete_backups(self._job.schedule.location)
+        regular_ms = max((row.began_wall_ms for row in backups if not is_interim(row.name)), default=0)
+        saved = segments_in(self._file_sizes(source, "wals", until_ms=regular_ms))
+        is_continued = shipped is None and plan.last_segment and saved and saved[-1] in plan.wal
+        segment = saved[-1] if is_continued else plan.last_segment
         until_ms = safe_ms(self._job.samples.get(source.folder, {}), segment)
         return Shipped(source.folder, source.revision, source.chance, segment=segment, safe_ms=until_ms)
 
