@@ -280,6 +280,17 @@ def test_a_workload_outside_applications_says_that_it_has_an_old_value():
     assert site.outdated("api") == "The old value of key is still in use by api."
 
 
+def test_two_secrets_that_work_only_together_can_be_set_one_after_the_other():
+    site = Site()
+    for name in "chain", "key":
+        site.do(SetSecret(name, b"old"))
+    site.apply(service(secrets=(SecretRef("chain"), SecretRef("key"))), ticks=SETTLE)
+    fail_with(site, lambda: (site.do(SetSecret("chain", b"new")), site.run(SETTLE)))
+    site.do(SetSecret("key", b"new"))
+    site.run(SETTLE)
+    assert (site.running("api").secrets, site.outdated("api")) == ((SecretRef("chain", 2), SecretRef("key", 2)), "")
+
+
 def test_the_proxy_keeps_https_and_whom_it_trusts():
     site = Site()
     for name in "chain", "key":

@@ -25,7 +25,7 @@ from loggos.fleet.specs.bounds import (
     SECRETS_MAX,
     clipped,
 )
-from loggos.fleet.specs.levels import REDIS_ARCHIVE_LEVEL
+from loggos.fleet.specs.levels import ACCESS_LEVEL, REDIS_ARCHIVE_LEVEL
 from loggos.fleet.specs.workloads import REMOVED_SUFFIX, WorkloadSpec
 from loggos.fleet.state.applications import (
     APPLICATIONS_LEVEL,
@@ -140,6 +140,8 @@ class SecretHandlers(ReleaseHandlers):
                 continue
             if names := [each.name for each in spec.secrets if each.name in versions]:
                 secrets = tuple(replace(each, version=versions.get(each.name, each.version)) for each in spec.secrets)
+                if stamps.level >= ACCESS_LEVEL:  # A value that failed alone may work with this one, like a certificate's key.
+                    secrets = tuple(replace(each, version=self.secret_version(each.name) or each.version) for each in secrets)
                 # The revision keeps its user, because tasks act with that user's rights.
                 number = self._add_revision(replace(spec, secrets=secrets), current.user, stamps)
                 self.workloads.put(self._moved_to(workload, number, index, stamps))
