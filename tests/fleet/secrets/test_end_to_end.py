@@ -92,8 +92,8 @@ def test_a_value_with_which_a_service_fails_is_reported_as_not_in_use(fleet):
     assert said in " ".join(fleet.cli("secret", "ls").stdout.split())
     fleet.cli("secret", "set", "gate", input="good again")
     assert "old value" not in fleet.cli("secret", "ls").stdout
-    fleet.cli("fleet", "stop", "gated", "--remove")
-    fleet.cli("secret", "rm", "gate")
+    fleet.cli("fleet", "stop", "gated", "--remove", "--yes")
+    fleet.cli("secret", "rm", "gate", "--yes")
 
 
 def test_a_secret_is_a_private_file_and_changing_it_updates_its_service(fleet, tmp_path):
