@@ -319,7 +319,7 @@ def test_changes_of_files_follow_through_a_restart_an_erasure_and_a_prune(machin
     site.cli("fs", "rm", "/uploads/secret")
     site.cli("erase", "file", "/uploads/secret", "--yes")
     only.kill()
-    site = Site(only.start_again()["profile"])
+    only.start_again()
     site.put("/uploads/brief", b"deleted a moment later")
     site.archive(segment(2))
     site.await_shipped(segment(2))
