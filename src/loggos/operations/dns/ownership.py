@@ -16,7 +16,9 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 import msgspec
+import psutil
 
+from loggos.node.config import is_loopback
 from loggos.operations.dns.zone import Zone
 from loggos.operations.dns_plan import DnsPlan, DnsState
 from loggos.protocols.cluster_probe import living_node, living_proxy
@@ -38,7 +40,10 @@ class HeldError(Exception):
 def probe_original(original: Original, addresses: Collection[str]) -> str:
     """Return the address of a node of the original, or of a proxy at one of `addresses`, that responds. Otherwise return ""."""
     node = living_node(original.nodes, original.cluster_ids) if original.cluster_ids else ""
-    return node or living_proxy(addresses, original.proxy_port)
+    # At an address of this machine, such as a floating one, the proxy that responds is the copy's own.
+    local = {each.address for interface in psutil.net_if_addrs().values() for each in interface}
+    remote = [address for address in addresses if address not in local and not is_loopback(address)]
+    return node or living_proxy(remote, original.proxy_port)
 
 
 def owner_record(name: str) -> str:
