@@ -84,7 +84,7 @@ def test_bad_intents(shop: Path, tmp_path: Path) -> None:
     assert "cannot be opened: No such file" in bad("make", "--intent", str(tmp_path / "none.toml"))
     assert "--sample" in bad("make")
     shop.write_bytes(b"\xff\xfe\x00")
-    assert "is not TOML" in bad("make", "--intent", str(shop))
+    assert "is not text in UTF-16-LE" in bad("make", "--intent", str(shop))
 
 
 def hours(path: Path, days: int = 14) -> Path:

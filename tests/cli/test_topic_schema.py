@@ -95,7 +95,7 @@ def test_set_reports_mistakes_and_show_prints_a_schema_file(servers, tmp_path):
 @pytest.mark.process
 def test_tail_decodes_for_people_and_keeps_the_bytes_for_scripts(servers, tmp_path):
     (tmp_path / "town.avsc").write_text(json.dumps(AVRO))
-    run(servers, "send towns --key k", stdin=TOWN + b"\n\xff\n")
+    run(servers, "send towns --key k --raw", stdin=TOWN + b"\n\xff\n")
     run(servers, "schema set towns --no-check --schema", str(tmp_path / "town.avsc"))
     tail = "tail towns --from earliest --quiet 0"
     assert run(servers, tail).stdout_bytes == TOWN + b"\n\xff\n"
@@ -138,7 +138,7 @@ def test_every_reader_sends_the_credentials_to_the_registry_of_its_option_and_se
         serving({"/schemas/ids/1": {"schema": json.dumps(AVRO)}}, authorization) as (url, received),
         variables(LOGGOS_SCHEMA_REGISTRY=None, LOGGOS_SCHEMA_REGISTRY_AUTH="a:secret"),
     ):
-        run(cluster.kafka, "send towns", stdin=framed(1, TOWN))
+        run(cluster.kafka, "send towns --raw", stdin=framed(1, TOWN))
         loggos("table", "sink", "towns", "--table=undecoded", "--once", "--cluster", cluster.hosts)
         for command in (
             ["topic", "tail", "towns", "--from=earliest", "--quiet=0"],
