@@ -184,6 +184,8 @@ def test_the_application_never_joins_a_role_with_an_administrators_powers(server
 
 
 FORCED = "SET ROLE former; CREATE TABLE t (who name); ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;"
+# This table stands in for that of pg_cron.
+JOB = "CREATE SCHEMA cron; CREATE TABLE cron.job AS SELECT 1 AS jobid, true AS active, 'old' AS database, 'former' AS username"
 SUMMER = "SET ROLE former; CREATE TABLE t AS SELECT timestamptz '2020-01-01Z' UNION ALL SELECT '2020-07-01Z'"
 
 
@@ -195,8 +197,9 @@ SUMMER = "SET ROLE former; CREATE TABLE t AS SELECT timestamptz '2020-01-01Z' UN
         ("CREATE TABLE t (); ALTER DATABASE old SET session_replication_role = replica", "--accept settings"),
         ("CREATE TABLE t (); CREATE ROLE web; ALTER ROLE web IN DATABASE old SET search_path = shop", "--as-role NAME"),
         (f"ALTER ROLE postgres SET timezone = 'Europe/London'; {SUMMER}", "settings.timezone"),
+        (JOB, "--accept jobs"),
     ],
-    ids=["current_user", "a view of the superuser", "a setting", "another role's setting", "the server's time zone"],
+    ids=["current_user", "a view of the superuser", "a setting", "another role's setting", "the server's time zone", "a job"],
 )
 def test_what_cannot_be_the_same_stops_the_import(server, script, option):
     with source(server, script) as old:
