@@ -41,7 +41,7 @@ def query(servers: str, command: str) -> Any:
 def test_commands_and_client(servers: str) -> None:
     run(servers, "topic create orders --partitions 1 --set retention.ms=86400000")
     run(servers, "topic alter orders --partitions 2 --set max.message.bytes=9000 --default retention.ms")
-    run(servers, "topic send orders --key k --partitioner murmur2", LINES)
+    run(servers, "topic send orders --key k --partitioner murmur2 --raw", LINES)
     shown = query(servers, "topic show orders")
     assert shown["settings"] == {"max.message.bytes": "9000"}
     assert sorted(one["end"] for one in shown["partitions"]) == [0, 3]
