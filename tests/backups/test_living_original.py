@@ -136,11 +136,13 @@ def test_the_records_move_after_a_disaster_and_stay_after_a_take_over(machine, t
         with frozen(first):  # Its proxy is no child of the node, and serves on, as behind a firewall that admits only visitors.
             assert "its proxy serves visitors at 127.0.0.2" in restore(folder, tmp_path / "refused", code=2)
         first.kill()
-        copy = start_at(machine("copy"), "127.0.0.3", "--restore", folder)
+        second = machine("copy")
+        copy = start_at(second, "127.0.0.3", "--restore", folder)
         wait_for(lambda: named() == {"127.0.0.3"})
 
         copy.cli("backup", "take-over", "--yes")
         wait_for(lambda: server.records(f"_loggos-owner.{NAME}", "TXT").values)
+        second.kill()  # Both proxies need the same port on all interfaces of this host.
         original = start(first)
         assert f"has taken over {NAME}" in wait_for(lambda: superseded(original), "the original's audit", 240)["cause"]
         assert named() == {"127.0.0.3"}
