@@ -70,7 +70,7 @@ def expect_problems(cluster, *kinds):
 
 
 def names(folder):
-    return sorted(path.stem for path in (folder / "backups").iterdir())
+    return Repository(str(folder)).names()
 
 
 def damage(folder):
