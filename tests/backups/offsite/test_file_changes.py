@@ -199,7 +199,7 @@ def test_shipping_costs_what_has_changed(tmp_path):
     large += original.write("/up/large", 7, creation=None)
     original.do(c.SetPermission(SUPER, "/up/large", 0o600))
     original.do(c.Rename(SUPER, "/up", "/uploads"))
-    for path in ("/postgres.db/1/wals/x", "/fleet/volumes/x", "/tables/t/x", "/data/_loggos-1-abc/shuffle"):
+    for path in ("/postgres.db/1/wals/x", "/fleet/volumes/x", "/tables/t/x", "/data/_loggos-1-abc123/shuffle"):
         original.write(path, 10_000)
     original.shipper.ship()
     assert original.stored_bytes() - before < 2_000
@@ -209,10 +209,17 @@ def test_shipping_costs_what_has_changed(tmp_path):
     assert original.repository.sizes("files") == before
 
 
+def test_a_name_that_only_begins_like_a_working_folder_is_shipped(tmp_path):
+    original = Original(tmp_path)
+    contents = {path: original.write(path) for path in ("/up/_loggos-notes.txt", "/up/_loggos-1-abc123.png", "/_loggos-old/a")}
+    original.shipper.ship()
+    assert Restored(original).files() == contents
+
+
 def test_the_output_of_a_job_is_shipped_when_it_leaves_the_working_folder(tmp_path):
     original = Original(tmp_path)
-    part = original.write("/data/_loggos-1-abc/out/part-0")
-    original.do(c.Rename(SUPER, "/data/_loggos-1-abc/out", "/data/result"))
+    part = original.write("/data/_loggos-1-abc123/out/part-0")
+    original.do(c.Rename(SUPER, "/data/_loggos-1-abc123/out", "/data/result"))
     original.shipper.ship()
     assert Restored(original).files() == {"/data/result/part-0": part}
 

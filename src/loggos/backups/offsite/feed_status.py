@@ -10,9 +10,10 @@ from loggos.files.blocks import extents
 from loggos.files.namespace.change_feed import ChangeFeed, FeedEntry, FeedSlot
 from loggos.fleet.managed.names import ARCHIVE_PREFIX
 
+_JOB_FOLDER: Final = r"/_loggos-[^/]+-[0-9a-f]{6}(/|$)"  # as jobs/runner.py names it
 # The paths that the feed leaves to the backups. PostgreSQL's archives are shipped by themselves. The others must fit state that
 # only a backup has: the fleet's releases and volumes, the catalog of tables, and the ledgers of jobs with their working folders.
-EXCLUDED: Final = rf"^/{re.escape(ARCHIVE_PREFIX)}|^/fleet/(code|history|volumes)(/|$)|^/tables(/|$)|/_loggos-"
+EXCLUDED: Final = rf"^/{re.escape(ARCHIVE_PREFIX)}|^/fleet/(code|history|volumes)(/|$)|^/tables(/|$)|{_JOB_FOLDER}"
 _PAGE_ENTRIES: Final = 2_000  # The node encodes this many in about 10 ms.
 _PAGE_INODE_BYTES: Final = 512 << 10  # keeps the extents of a page below the limit on the size of a request
 _PAGE_DATA_BYTES: Final = 64 << 20  # After a failure, at most this much is sent again, unless one file is larger.
