@@ -212,6 +212,16 @@ class SmallDisk(DiskBudget):
         return (100 - (archive.stat().st_size if archive.exists() else 0)) << 30
 
 
+def test_a_sparse_file_does_not_return_with_its_holes_filled(volume):
+    with (volume / "sparse").open("wb") as file:
+        file.seek(8 << 20)
+        file.write(b"data")
+        file.truncate((16 << 20) + 5)
+    copy = restored(Scanner(volume)) / "sparse"
+    assert copy.read_bytes() == (volume / "sparse").read_bytes()
+    assert copy.stat().st_blocks * 512 <= (volume / "sparse").stat().st_blocks * 512 + (2 << 20)
+
+
 def test_a_copy_stops_before_it_fills_the_disk(volume):
     (volume / "large").write_bytes(os.urandom(3 << 20))
     with pytest.raises(ValueError, match="more than half of the node's free disk space"):

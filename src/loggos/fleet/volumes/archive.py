@@ -10,7 +10,6 @@ from __future__ import annotations
 import gzip
 import os
 import resource
-import shutil
 import sys
 import tarfile
 import zlib
@@ -29,6 +28,16 @@ def _check_space(target: IO[bytes]) -> None:
     disk = os.fstatvfs(target.fileno())
     if disk.f_bavail * disk.f_frsize < DiskLadder.of(disk.f_blocks * disk.f_frsize).unpacking:
         raise ValueError("the node's disk is too full for the copy: free some space")
+
+
+def _copy_with_holes(source: IO[bytes], target: IO[bytes]) -> None:
+    """Skip the chunks of zeros, because a sparse file can be larger than the disk."""
+    while chunk := source.read(CHUNK_BYTES):
+        if chunk == bytes(len(chunk)):
+            target.seek(len(chunk), os.SEEK_CUR)
+        else:
+            target.write(chunk)
+    target.truncate()
 
 
 def _set_attributes(descriptor: int, entry: tarfile.TarInfo) -> None:
@@ -56,7 +65,7 @@ def unpack(archive: Path, top: Path) -> None:
             elif source := members.extractfile(entry):
                 with (top / name).open("xb") as file:
                     _check_space(file)
-                    shutil.copyfileobj(source, file, CHUNK_BYTES)
+                    _copy_with_holes(source, file)
                     file.flush()
                     _set_attributes(file.fileno(), entry)
         while stream.read(CHUNK_BYTES):  # the checksum comes last
