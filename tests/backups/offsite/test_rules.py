@@ -120,6 +120,15 @@ def test_commits_that_have_passed_uploads_are_a_problem():
     assert list(problems(*waiting(FILES_STALL_MS + 1, shipped=earlier)))
 
 
+def test_the_problem_counts_waiting_files_among_the_losses():
+    survey, progress, *rest = with_feed(SlotSurvey(5, True, 1, NOW_MS - 90_000), last=6)
+    failing = replace(progress, failures={Task.FILES: Failure("cannot write", NOW_MS, NOW_MS, count=1, node=2)})
+    [found] = problems(survey, failing, *rest)
+    assert found.cause == "on node 2: cannot write. What a disaster would lose: uploads and files: 90 s of changes"
+    [found] = problems(replace(survey, redis={"queue": NOW_MS}), failing, *rest)
+    assert found.cause.endswith("uploads, files and Redis: 90 s of changes")
+
+
 def test_a_removal_is_settled_once_every_store_has_the_commits_of_its_time():
     survey, progress, *_ = with_feed()
     slow = Progress(databases={"db": replace(SHIPPED, safe_ms=NOW_MS - 300_000)})

@@ -11,6 +11,7 @@ node's data directory.
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -28,6 +29,8 @@ from loggos.files.commands import Caller
 from loggos.files.ids import ROOT
 from loggos.files.namespace.inodes import File
 from loggos.files.state_machine import FilesStateMachine
+
+_MISMATCH: Final = "rows may lack their uploads, and their jobs in Redis"  # whose archive is among the files
 
 
 class TailRestore:
@@ -59,9 +62,9 @@ class TailRestore:
             changes = stored_changes(self._repository, self._manifest, files.feed)
             on_progress = lambda: self._progress("restoring the changes of files", 0, 0)
             if obstacle := replay.replay(changes, BlockWriter(files, directory), on_progress):
-                self.warnings.append(f"the latest changes of files are left out, so rows may lack their uploads: {obstacle}")
+                self.warnings.append(f"the latest changes of files are left out, so {_MISMATCH}: {obstacle}")
             elif changes.is_behind:
-                self.warnings.append("the latest changes of files had not reached the store, so rows may lack their uploads")
+                self.warnings.append(f"the latest changes of files had not reached the store, so {_MISMATCH}")
         self.files_ms = max(self.files_ms, replay.until_ms)
         if self.until_ms:
             self.put_back = replay.put_back(min(self.until_ms.values()) - REMOVAL_MARGIN_MS)

@@ -244,8 +244,13 @@ def problems(survey: Survey, progress: Progress, location: str, now_ms: int) -> 
     cause = errors[0] if errors else files_error(survey, progress, location, now_ms)
     if not cause:
         return
-    if at_risk := ", ".join(f"{loss.database}: {loss.text}" for loss in database_losses if loss.lost_ms != 0):
-        cause += f". What a disaster would lose: {at_risk}"
+    at_risk = [f"{loss.database}: {loss.text}" for loss in database_losses if loss.lost_ms != 0]
+    slot = survey.slot(progress.slot_name(location))
+    if slot is not None and slot.has_backup and slot.waiting_ms:
+        kinds = "uploads, files and Redis" if survey.redis else "uploads and files"
+        at_risk.append(f"{kinds}: {duration(max(now_ms - slot.waiting_ms, 1_000))} of changes")
+    if at_risk:
+        cause += f". What a disaster would lose: {', '.join(at_risk)}"
     remedy = "fix the cause, and the store catches up by itself"
     if progress.rival:
         remedy = f"if that cluster still runs, stop it or remove its schedule. If this one continues, run `{TAKE_OVER_COMMAND}`"
