@@ -22,11 +22,19 @@ from loggos.backups.offsite.status import (
     safe_ms,
     settled_ms,
 )
-from loggos.backups.offsite.survey import primary_position
+from loggos.backups.offsite.survey import primary_position, take_survey
 from loggos.backups.records.schedule import HOUR_MS, Failure, Status
 from loggos.backups.records.schedule_health import Destination
+from loggos.backups.restore.recovery import offline_registry
+from loggos.base.ids import Stamps
 from loggos.databases.postgres.wal import SEGMENT_BYTES, key_of, replay_path
+from loggos.files.commands import FEED_LEVEL
+from loggos.files.state_machine import FILES
+from loggos.fleet.state.applications import Application
+from loggos.fleet.state.choices import Choice, Maintenance
+from loggos.fleet.state.commands import FLEET
 from tests.backups.offsite.kit import history, segment
+from tests.files.namespace.kit import Joined
 
 HISTORY = "00000002.history"
 NOW_MS = 100 * HOUR_MS
@@ -108,6 +116,20 @@ def with_feed(slot=UP_TO_DATE, last=5, settings=0, **fields):
 )
 def test_when_changes_of_files_and_settings_are_due(given, expected):
     assert due_tasks(*given, HOUR_MS) == expected
+
+
+def test_scaling_and_maintenance_count_as_changes_of_settings():
+    registry = offline_registry()
+    registry.stamps = Stamps(NOW_MS, NOW_MS, FEED_LEVEL)
+    registry.machines[FILES] = Joined()
+    fleet = registry.machines[FLEET]
+    fleet.applications.put(Application("shop"))
+    checksums = [take_survey(registry, NOW_MS).settings]
+    fleet.choices.put(Choice("shop.web", is_stop=False, replicas=5))
+    checksums.append(take_survey(registry, NOW_MS).settings)
+    fleet.applications.put(Application("shop", maintenance=Maintenance("admin", NOW_MS)))
+    checksums.append(take_survey(registry, NOW_MS).settings)
+    assert len(set(checksums)) == 3
 
 
 def test_commits_that_have_passed_uploads_are_a_problem():

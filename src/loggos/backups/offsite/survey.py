@@ -104,6 +104,8 @@ def _settings_checksum(registry: StateMachineRegistry, fleet: FleetTables | None
     if fleet is not None:
         lasting = [row for row in fleet.workloads if not fleet.spec_of(row).is_temporary]
         parts += [(row.name, row.stable, row.is_stopped) for row in lasting]
+        parts += fleet.choices  # The counts that owners have scaled to. Those of the autoscaler change too often.
+        parts += [(row.name, row.maintenance) for row in fleet.applications]
         parts += [(row.name, row.version, row.is_retired) for row in fleet.secrets if not row.is_temporary]
         copies = tree.resolve(paths.split(COPIES_FOLDER)).node  # A volume's first copy does not wait for the schedule.
         parts.append(usage(copies).files)
