@@ -84,7 +84,8 @@ async def measure(site: LocalSite, fs: LoggosFileSystem, home: Path, given: argp
     site.loggos("backup", "schedule", str(store), "--passphrase-file", str(home / "passphrase"))
     monitor = next(process for process, role in site.roles().items() if role == "monitor")
     await_shipped(site, monitor)
-    rows = [("", "", "the whole site", f"{totals(store, monitor).stored_bytes / 1e6:,.0f} MB", "", "")]
+    rows: list[tuple[str, ...]] = []
+    rows.append(("", "", "the whole site", f"{totals(store, monitor).stored_bytes / 1e6:,.0f} MB", "", ""))
     for uploads, writes in RATES:
         before = totals(store, monitor)
         await change_for(fs, redis, (uploads, writes), given.seconds, given.keys)

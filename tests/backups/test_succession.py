@@ -102,7 +102,7 @@ def test_a_restore_of_a_restored_cluster_names_the_originals_backup(world, origi
     assert f"--backup {original.history[-1]} --latest" in world.warnings[0]
 
 
-def test_the_original_goes_on_and_the_copy_yields(world, original):
+def test_the_original_continues_and_the_copy_yields(world, original):
     copy = Cluster(world, original)
     of_copy = copy.back_up()
     original.claim()

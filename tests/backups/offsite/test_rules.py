@@ -147,7 +147,7 @@ def test_the_problem_counts_waiting_files_among_the_losses():
     failing = replace(progress, failures={Task.FILES: Failure("cannot write", NOW_MS, NOW_MS, count=1, node=2)})
     [found] = problems(survey, failing, *rest)
     assert found.cause == "on node 2: cannot write. What a disaster would lose: uploads and files: 90 s of changes"
-    [found] = problems(replace(survey, redis={"queue": NOW_MS}), failing, *rest)
+    [found] = problems(replace(survey, redis_ms={"queue": NOW_MS}), failing, *rest)
     assert found.cause.endswith("uploads, files and Redis: 90 s of changes")
 
 

@@ -154,8 +154,8 @@ def merged(progress: Progress, task: Task, report: TaskReport) -> Progress:
             databases[name] = _merged_database(present, task, reported)
         elif task is Task.INTERIM:  # Only a backup brings a new generation into the store.
             databases[name] = reported
-    redis = {name: max(until_ms, progress.redis.get(name, 0)) for name, until_ms in report.progress.redis.items()}
-    progress = replace(progress, databases=databases, redis=progress.redis | redis)
+    redis = {name: max(until_ms, progress.redis_ms.get(name, 0)) for name, until_ms in report.progress.redis_ms.items()}
+    progress = replace(progress, databases=databases, redis_ms=progress.redis_ms | redis)
     if report.has_checked_store:
         progress = replace(progress, rival=report.progress.rival)
     if task is Task.INTERIM and not report.error:
@@ -316,10 +316,10 @@ class _Worker:
         slot = survey.slot(self.slot)
         if slot is None:  # The interim backup that opens it again has the changes that could not be shipped.
             failures.pop(Task.FILES, None)
-        redis = {name: until_ms for name, until_ms in progress.redis.items() if name in survey.redis}
+        redis = {name: until_ms for name, until_ms in progress.redis_ms.items() if name in survey.redis_ms}
         if slot is not None and not slot.behind_ms:  # The store has all that the archives have.
-            redis |= {name: at_ms for name, at_ms in survey.redis.items() if at_ms > redis.get(name, 0) + _IDLE_RECORD_MS}
-        return replace(progress, databases=databases, redis=redis, failures=failures)
+            redis |= {name: at_ms for name, at_ms in survey.redis_ms.items() if at_ms > redis.get(name, 0) + _IDLE_RECORD_MS}
+        return replace(progress, databases=databases, redis_ms=redis, failures=failures)
 
     def _due(self, survey: Survey, progress: Progress, now_ms: int) -> list[Task]:
         """Return the tasks that this node should start now."""

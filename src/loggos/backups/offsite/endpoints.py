@@ -96,7 +96,7 @@ class Survey(msgspec.Struct, frozen=True):
     hosts: tuple[str, ...] = ()  # the nodes' addresses for ZooKeeper clients
     feed: FeedSurvey | None = None
     settings: int = 0
-    redis: dict[str, int] = {}  # for each Redis that archives its writes, the time before which Loggos files have all of them
+    redis_ms: dict[str, int] = {}  # for each Redis that archives its writes, the time before which Loggos files have all of them
     now_ms: int = 0
 
     @property

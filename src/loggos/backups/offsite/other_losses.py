@@ -58,7 +58,7 @@ def other_losses(registry: StateMachineRegistry, now_ms: int, flushed: Mapping[s
         progress = scheduled.get(location, Progress())
         stored = stored_until(survey, destination, progress, is_current=is_current)
         for redis in redis_archives(registry, now_ms):
-            safe_ms = max(stored.prepared_ms, progress.redis.get(redis.name, 0)) if stored.backup_ms else 0
+            safe_ms = max(stored.prepared_ms, progress.redis_ms.get(redis.name, 0)) if stored.backup_ms else 0
             if stored.files_ms == now_ms:
                 safe_ms = now_ms if redis.name in flushed else max(safe_ms, redis.archived_ms or 0)
             yield _loss(location, DataKind.REDIS, redis.name, safe_ms, now_ms)

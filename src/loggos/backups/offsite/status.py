@@ -90,7 +90,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     files: int = 0  # the checksum `Survey.files` before the last interim backup. A different one means that files have changed.
     settings: int = 0  # likewise for `Survey.settings`
     databases: dict[str, Shipped] = {}
-    redis: dict[str, int] = {}  # for each Redis, the time before which the store has all of its writes
+    redis_ms: dict[str, int] = {}  # for each Redis, the time before which the store has all of its writes
     failures: dict[Task, Failure] = {}  # With a count of 0, the task has waited for a prune from `wall_ms` to `retry_ms`.
     rival: str = ""  # why the store is another cluster's (rival.py), or ""
 
@@ -247,7 +247,7 @@ def problems(survey: Survey, progress: Progress, location: str, now_ms: int) -> 
     at_risk = [f"{loss.database}: {loss.text}" for loss in database_losses if loss.lost_ms != 0]
     slot = survey.slot(progress.slot_name(location))
     if slot is not None and slot.has_backup and slot.waiting_ms:
-        kinds = "uploads, files and Redis" if survey.redis else "uploads and files"
+        kinds = "uploads, files and Redis" if survey.redis_ms else "uploads and files"
         at_risk.append(f"{kinds}: {duration(max(now_ms - slot.waiting_ms, 1_000))} of changes")
     if at_risk:
         cause += f". What a disaster would lose: {', '.join(at_risk)}"

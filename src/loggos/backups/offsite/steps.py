@@ -75,7 +75,7 @@ class _Findings:
     """What a task has established so far. It is reported even if the task fails afterwards."""
 
     shipped: dict[str, Shipped] = field(default_factory=dict)  # what is safe in the store, by database
-    redis: dict[str, int] = field(default_factory=dict)  # as in `Progress`
+    redis_ms: dict[str, int] = field(default_factory=dict)  # as in `Progress`
     rival: str | None = None  # why the store is a rival's, "" without a rival, or None until the task has checked
 
 
@@ -152,12 +152,12 @@ class _Steps:
     def _ship_files(self) -> None:
         flushed = self._flush_redis()
         self._shipper.ship()
-        self._findings.redis |= flushed
+        self._findings.redis_ms |= flushed
 
     def _flush_redis(self) -> dict[str, int]:
         """Have each Redis put its latest writes into the files that are about to be shipped."""
         with suppress(LoggosError):  # Nothing else waits for Redis.
-            if self._survey.redis:
+            if self._survey.redis_ms:
                 return self._api.send(BACKUP_FLUSH_REDIS())
         return {}
 
@@ -214,7 +214,7 @@ class _Steps:
         if names:  # The uploads and jobs that these commits refer to go first.
             flushed = self._flush_redis()
             if self._shipper.precede_commits():
-                self._findings.redis |= flushed
+                self._findings.redis_ms |= flushed
         # Each file is stored under the name of the last backup that has begun. The survey is taken after the listing, so any
         # later backup contains all of these files itself.
         last_backup = self._take_survey().last_backup
@@ -314,7 +314,7 @@ def carry_out(job: Job, api: AdminClient) -> TaskReport:
         report = TaskReport(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
     except Exception as error:
         report = TaskReport(error=describe_crash(error))
-    progress = replace(report.progress, databases=findings.shipped, redis=findings.redis, rival=findings.rival or "")
+    progress = replace(report.progress, databases=findings.shipped, redis_ms=findings.redis_ms, rival=findings.rival or "")
     return replace(report, progress=progress, has_checked_store=findings.rival is not None)
 
 

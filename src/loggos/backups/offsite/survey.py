@@ -87,7 +87,8 @@ def take_survey(registry: StateMachineRegistry, now_ms: int) -> Survey:
     if registry.stamps.level < FEED_LEVEL:  # Nodes of the earlier release would drop these fields from the progress.
         return survey
     redis = {each.name: each.archived_ms or 0 for each in redis_archives(registry, now_ms) if not each.is_cache}
-    return replace(survey, feed=survey_feed(files.feed), settings=_settings_checksum(registry, fleet, files.tree), redis=redis)
+    settings = _settings_checksum(registry, fleet, files.tree)
+    return replace(survey, feed=survey_feed(files.feed), settings=settings, redis_ms=redis)
 
 
 def redis_archives(registry: StateMachineRegistry, now_ms: int) -> list[Freshness]:

@@ -72,7 +72,9 @@ def write_origin(registry: StateMachineRegistry, origin: Origin) -> None:
 
 def check_no_quorum(registry: StateMachineRegistry, cluster_id: int) -> None:
     """Raise ConfigError if the cluster that is to be recovered from this state still serves its clients."""
-    if acts_outside(registry) and (address := living_node(registered_nodes(registry), [cluster_id], needs_quorum=True)):
+    if not acts_outside(registry):
+        return
+    if address := living_node(registered_nodes(registry), [cluster_id], needs_quorum=True):
         raise ConfigError(
             f"the cluster still has a quorum: its node at {address} serves clients. A recovery would start a second cluster in "
             "its name, so nothing was changed. Start this node as it is, or first stop all other nodes"

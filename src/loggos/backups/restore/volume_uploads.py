@@ -35,7 +35,8 @@ def buckets_of_volumes(registry: StateMachineRegistry) -> set[tuple[int, str]]:
     specs = {row.name: fleet.spec_of(row) for row in fleet.workloads}
     found = set()
     for volume in volume_copies(registry):
-        if volume.copied_ms and (own := specs.get(volume.workload)):
+        own = specs.get(volume.workload)
+        if volume.copied_ms and own is not None:
             related = [spec for spec in specs.values() if spec.application == own.application] if own.application else [own]
             found |= {(volume.copied_ms, spec.bucket) for spec in related if spec.bucket}
     return found
