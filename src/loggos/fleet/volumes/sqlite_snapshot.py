@@ -82,7 +82,9 @@ class Snapshot:
         while True:
             try:
                 if self._connection is None:
-                    self._connection = sqlite3.connect(self._uri, 0, isolation_level=None, check_same_thread=False, uri=True)
+                    self._connection = sqlite3.connect(
+                        self._uri, timeout=0, isolation_level=None, check_same_thread=False, uri=True
+                    )
                 if not self._connection.in_transaction:
                     self._connection.execute("BEGIN")
                 self._connection.execute("PRAGMA schema_version")  # Unlike a query, it works with a schema of a later SQLite.
