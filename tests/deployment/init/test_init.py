@@ -143,7 +143,7 @@ def test_code_that_reads_a_database_url_gets_postgres(tmp_path, driver, is_propo
     file, draft = drafted(tmp_path, files | {".env": "DATABASE_URL=sqlite:///x"})
     assert ("db" in file.get("postgres", ())) == (file["defaults"].get("uses") == ["db"]) == is_proposed
     assert any("DATABASE_URL" in step for step in draft.steps) != is_proposed
-    assert any("precedence" in warning for warning in draft.warnings) == is_proposed
+    assert any("will not use DATABASE_URL from .env" in warning for warning in draft.warnings) == is_proposed
 
 
 @pytest.mark.parametrize(

@@ -47,6 +47,14 @@ def read(keys, overrides="", choice=STAGING, application=""):
         ('bucket = "pics"\nbucket_url = "http://localhost:80"\nenv.A = "redis://localhost"', "service.web.env.A", "localhost"),
         ('env.A = "s3://invoices/2024"', "service.web.env.A", "s3://invoices"),
         ('env.A = "kafka.internal:9092"', "service.web.env.A", "the address kafka.internal"),
+        ('env.A = "kafka1:9092,kafka2:9092"', "service.web.env.A", "the address kafka1"),
+        ('env.A = "[fd00::1]:5432"', "service.web.env.A", "the address fd00::1"),
+        ('env.A = "jdbc:oracle:thin:@db.internal:1521/shop"', "service.web.env.A", "the address db.internal"),
+        ('env.A = "arn:aws:sqs:eu-west-1:123456789012:orders"', "service.web.env.A", "arn:aws:sqs:"),
+        ('env.A = "AccountName=shop;AccountKey=hunter2"', "service.web.env.A", "the credential A"),
+        ('env.HOST = "db.internal"', "service.web.env.HOST", "the address db.internal"),
+        ('env.DB_PWD = "hunter2"', "service.web.env.DB_PWD", "the credential DB_PWD"),
+        ('env.API_KEYS = "hunter2,other"', "service.web.env.API_KEYS", "the credential API_KEYS"),
         ('env.A = "dbname=shop host=db"', "service.web.env.A", "the address db"),
         ('env.PGHOST = "localhost"', "service.web.env.PGHOST", "the address localhost"),
         ('env.INVOICE_BUCKET = "invoices"', "service.web.env.INVOICE_BUCKET", "the bucket invoices"),
@@ -75,6 +83,13 @@ def test_what_leads_nowhere_else_is_inherited():
         ORIGINS = "https://shop.example.org,https://*.shop.example.org"
         ALLOWED_HOSTS = "shop.example.org,127.0.0.1"
         HOST = "0.0.0.0"
+        HOSTNAME = "localhost"
+        ADDR = "127.0.0.1:8080"
+        ARGS = "--bind [::]:8000"
+        IMAGE = "python:3.12 node:22"
+        MAX_TOKENS = "4096"
+        CACHE = "$CACHE_HOST:6379"
+        DSN = "host=${DB_HOST} password=${DB_PASSWORD}"
         PHX_HOST = "shop.example.org"
         MEDIA = "http://localhost:8000/pics/ s3://pics"
         S3_BUCKET = "pics"

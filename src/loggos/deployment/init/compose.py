@@ -133,11 +133,11 @@ def _add_variables(draft: Draft, root: Project, project: Project) -> None:
 
 
 def _warn_of_dotenv(draft: Draft, owner: Project) -> None:
-    """Tell the user how to import the .env file in the folder `owner`, and which of its variables would hide a database's."""
+    """Tell the user how to import the .env file in the folder `owner`, and which of its variables the fleet supplies instead."""
     command = f"loggos secret import {shlex.quote(str(owner.folder / '.env'))} --app {draft.name}"
     draft.warnings.append(f".env is not uploaded. If its values are meant for this cluster, run `{command}`.")
     if clashing := ", ".join(sorted(draft.provided & read_examples(owner, ".env").keys())):
-        draft.warnings.append(f"In .env, {clashing} would take precedence over the fleet's own: do not import that.")
+        draft.warnings.append(f"The fleet will not use {clashing} from .env, because it supplies its own.")
 
 
 def _ignore_node_modules(draft: Draft, uploaded: Project, package: Project) -> None:

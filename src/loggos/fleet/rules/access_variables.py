@@ -15,14 +15,21 @@ from loggos.protocols.routes import split_route
 
 # The scheme, the login and the server of a URL. A server may be a list, as in MongoDB's URLs.
 _URL: Final = re.compile(r"(?i)\b([a-z][a-z0-9+.-]*)://(?:([^\s/]*)@)?((?:(?!,\w+://)[^\s/?#;'\"])*)")
-# A server outside a URL: an IPv4 address, a name with a port, or a setting of a connection string such as "host=db".
+# A server outside a URL: an IPv4 address, a name or IPv6 address with a port, or a setting such as "host=db".
+# After a name without a dot, a short number is more likely a version, as in "node:22".
 _SERVER: Final = re.compile(
-    r"(?i)(?<![\w./:@-])(?:(\d{1,3}(?:\.\d{1,3}){3})(?![\w./-])|([a-z][\w-]*(?:\.[\w-]+)+):\d{2,5}\b)"
+    r"(?i)(?<![\w./:${-])(?:(\d{1,3}(?:\.\d{1,3}){3})(?![\w./-])|([a-z][\w-]*(?:\.[\w-]+)+|\[[\da-f:]+\]):\d{2,5}\b"
+    r"|([a-z][\w-]*):\d{4,5}(?![\w.-]))"
     r"|\b(?:host|hostaddr|server|data source)=([^\s;&]+)"
 )
+_AWS_RESOURCE: Final = re.compile(r"\barn:aws[\w-]*:[\w:/.*-]+")
+_PASSWORD_SETTING: Final = re.compile(r"(?i)\b(?:password|pwd|AccountKey|SharedAccessKey)=([^\s;&]+)")  # in a connection string
 _ADDRESS_NAME: Final = re.compile(r"(?i)(HOST(NAME)?|(^|_)(ADDR(ESS)?|SERVERS?|BROKERS?|BOOTSTRAP|ENDPOINTS?|CLUSTER))$")
-_LISTENER_NAME: Final = re.compile(r"(?i)(HOST(NAME)?|ADDR(ESS)?)$|.*(BIND|LISTEN|ALLOW|TRUSTED)")
-_CREDENTIAL_NAME: Final = re.compile(r"(?i)(PASSWORD|PASSWD|SECRET|TOKEN|APIKEY|(^|_)(PASS|KEY|KEY_ID|KEY_BASE|CREDENTIALS?))$")
+_LISTENER_NAME: Final = re.compile(r"(?i)BIND|LISTEN|ALLOW|TRUSTED")
+_BARE_ADDRESS_NAME: Final = re.compile(r"(?i)HOST(NAME)?|ADDR(ESS)?")  # With a loopback address, it says where to listen.
+_CREDENTIAL_NAME: Final = re.compile(
+    r"(?i)(PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|APIKEY|_PWD|(^|_)(PASS|KEY|API_KEYS|KEY_ID|KEY_BASE|CREDENTIALS?))$"
+)
 _BUCKET_NAME: Final = re.compile(r"(?i)BUCKET(_NAME)?$")
 _GROUP_NAME: Final = re.compile(r"(?i)(^|_)GROUP(_ID|_NAME)?$")
 _OWN_SCHEMES: Final = ("http", "https", "ws", "wss", "s3")  # With any other, an own host leads to some TCP route of the cluster.
@@ -40,8 +47,9 @@ def own_names(specs: Iterable[WorkloadSpec]) -> set[str]:
 
 
 def is_credential(name: str, value: str) -> bool:
-    """Return whether a variable has a literal password or key, by its name or in a URL."""
+    """Return whether a variable has a literal password or key, by its name, or in a URL or a connection string."""
     passwords = [login.partition(":")[2] for _, login, _ in _URL.findall(value)]
+    passwords += _PASSWORD_SETTING.findall(value)
     if _CREDENTIAL_NAME.search(name) and not _SWITCH.fullmatch(value):
         passwords.append(value)
     return any(password and not REFERENCE.search(password) for password in passwords)
@@ -61,8 +69,12 @@ def access_in(name: str, value: str, own: Collection[str]) -> str:
         return f"the address {url}"
     if is_credential(name, value):
         return f"the credential {name}"
-    if _SWITCH.fullmatch(value) or _LISTENER_NAME.match(name):
+    if _SWITCH.fullmatch(value) or _LISTENER_NAME.search(name):
         return ""
+    if resource := _AWS_RESOURCE.search(value):
+        return f"the address {resource[0]}"
+    if _BARE_ADDRESS_NAME.fullmatch(name):
+        own = (*own, *_LOOPBACK)
     servers = ["".join(groups) for groups in _SERVER.findall(value)]
     if _ADDRESS_NAME.search(name) and not re.search("[/@]", value):  # which would make it a URL, a path or a mail address
         servers.append(value)
