@@ -31,7 +31,7 @@ FAILOVER_S: Final = 35.0  # A command waits this long for a database to get a pr
 # manager) promotes a sole instance only one or two of its loops after the instance is ready.
 PROMOTION_S: Final = 5.0
 # This matches a password in a URL, in a connection string, and in the SQL for a role or a user mapping.
-_PASSWORD: Final = re.compile(r"(?i)://[^/\s:@]*:[^@\s]+@|\bpassword(=\S|\s+E?')")
+_PASSWORD: Final = re.compile(r"(?i)://[^/\s:@]*:[^@\s]+@|(?<!')\bpassword\s*(E?'|\$\w*\$)|\bpassword\s*=\s*\S")
 
 DatabaseName = Annotated[str, Argument(metavar="NAME", help="A database, such as notes.db")]
 RoleOption = Annotated[str, Option("--role", metavar="NAME", show_default=False, help="Sign in as this role of the fleet file")]
