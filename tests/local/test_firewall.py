@@ -31,6 +31,12 @@ def test_a_port_between_nodes_that_is_left_to_chance_is_an_error(tmp_path):
         inputs.read_node(tmp_path / "node.toml")
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_the_configuration_may_have_a_byte_order_mark(tmp_path, encoding):
+    (tmp_path / "node.toml").write_text('address = "[::1]:2185"\n[security]\nsecrets = "/s"', encoding)
+    assert inputs.read_node(tmp_path / "node.toml")[0] == {2185}
+
+
 def test_a_table_without_its_rules_is_not_protection():
     with pytest.raises(FirewallError, match="does not list"):
         state_of("table inet loggos {\n}")

@@ -17,10 +17,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+from loggos.base.errors import InputError
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.settings import PROXY_ACCOUNT
+from loggos.lib.tabular.text import decode_text
 from loggos.local.firewall.rules import TASK_USERS, FirewallError, Network
 
 SETTINGS_FILE: Final = "firewall.json"  # in the configuration directory
@@ -32,6 +34,7 @@ _LOCAL_ADDRESS_COLUMN: Final = 1
 _STATE_COLUMN: Final = 3
 _USER_COLUMN: Final = 7
 _LISTENING: Final = "0A"
+_UNREADABLE: Final = (OSError, InputError, ValueError, LookupError, TypeError, AttributeError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,16 +66,20 @@ def read_settings(directory: Path) -> Settings | None:
         raise FirewallError(f"{path} cannot be read ({error})", "delete it, and run `sudo loggos firewall on`") from None
 
 
+def _read_config(config: Path) -> dict[str, Any]:
+    return tomllib.loads(decode_text(config.read_bytes(), str(config)))
+
+
 def read_node(config: Path) -> tuple[set[int], Path]:
     """Return a configuration's ports between nodes, and the path of its MEMBERS_FILE. Raises FirewallError."""
     try:
-        table = tomllib.loads(config.read_text("utf-8"))
+        table = _read_config(config)
         ports = {"address": int(table["address"].rpartition(":")[2])}
         for section, key in (("streams", "replica_port"), ("files", "block_port")):
             if section in table:
                 ports[f"{section}.{key}"] = int(table[section].get(key, 0))
         members = Path(table["security"]["secrets"], MEMBERS_FILE)
-    except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
+    except _UNREADABLE as error:
         raise FirewallError(f"{config} cannot be read ({error})", "correct node.toml, and run `sudo loggos restart`") from None
     for key, port in ports.items():
         if not port:
@@ -87,8 +94,8 @@ def has_other_ids(config: Path) -> bool:
     first id of each block. The proxy's ports must stay public, so only its block may lie outside TASK_USERS.
     """
     # The table is missing until a runner has started, and the runner itself reports a damaged one.
-    with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
-        layout = Layout(Path(tomllib.loads(config.read_text("utf-8"))["fleet"]["directory"]))
+    with suppress(*_UNREADABLE):
+        layout = Layout(Path(_read_config(config)["fleet"]["directory"]))
         first_ids = json.loads(layout.account_table.read_bytes())
         for account, first_id in first_ids.items():
             counts_as_task = int(first_id) in TASK_USERS
