@@ -145,13 +145,26 @@ def test_policies_also_hold_if_the_dump_has_no_owners_and_grants(server):
     with source(server, TENANTS.format(owner="former", web="web")) as old:
         dump = old.dump("--no-owner", "--no-privileges")
     assert "--as-role NAME" in refusal(server, dump)
-    imported(server, dump, options=[*PLAIN, "--as-role=web"])
+    assert "every table" in refusal(server, dump, options=[*PLAIN, "--as-role=web"])
+    imported(server, dump, options=[*PLAIN, "--as-role=web", "--accept=roles"])
     script = "SET shop.tenant = 1; INSERT INTO invoices (tenant) VALUES (1); SELECT count(*), all_invoices() FROM invoices"
     assert server.sql(script, "app") == "2|5"
     further = b"-- PostgreSQL database dump\nCREATE TABLE public.other ();\n-- PostgreSQL database dump complete\n"
     assert b"acts as web" in run_import(server, further, options=[*PLAIN, "--as-role=owner"]).stderr
     imported(server, further, options=[*PLAIN, "--as-role=owner", "--accept=roles"])
     assert server.sql("SELECT current_user", "app") == "web"
+
+
+def test_rows_that_follow_their_schema_change_no_rights(server):
+    with source(server, TENANTS.format(owner="former", web="web")) as old:
+        schema = old.dump(CUSTOM, "--schema-only")
+        data = old.dump(CUSTOM, "--data-only")
+        expected = old.answers(ROWS, "web")
+    as_web = ["--as-role=web", "--as-role=tenants"]
+    imported(server, schema, options=as_web)
+    assert b"no tables and no grants" in run_import(server, data, options=[*PLAIN, "--as-role=auditor"]).stderr
+    imported(server, data, options=[*PLAIN, *as_web])
+    assert server.sql(ROWS, "app") == expected
 
 
 def test_the_owner_keeps_its_policies_under_forced_row_security(server):

@@ -63,6 +63,8 @@ def policy_differences(psql: PsqlPipe, source: Source, roles: SourceRoles) -> It
     if roles.named and roles.acting == OWNER and earlier != OWNER:
         text = f"The application acts as {earlier} in this database, but had the owner's rights in the source."
         yield Difference(Kind.ROLES, f"{text} To end that, run ALTER ROLE {OWNER} IN DATABASE {DATABASE} RESET role.")
+    if roles.acting != OWNER and not roles.grantees:
+        yield from _without_grants(roles, earlier)
     if roles.is_kept:
         yield from _of_named_roles(psql, source, roles)
     if roles.named and roles.acting == OWNER and not roles.replaces_all_owners:
@@ -81,6 +83,22 @@ def policy_differences(psql: PsqlPipe, source: Source, roles: SourceRoles) -> It
             f"which they do not here: {listed(source.superuser_definers)}.",
         )
     yield from _of_names(psql, source, roles)
+
+
+def _without_grants(roles: SourceRoles, present: str) -> Iterator[Difference]:
+    """Yield the difference for a dump that does not say what the named role may do. The application acts as `present`."""
+    if roles.has_tables:
+        yield Difference(
+            Kind.ROLES,
+            f"The dump has no grants, so {roles.acting} could read and change every table, within its policies. Dump without "
+            f"--no-privileges. If {roles.acting} owned the tables, write --as-role {AS_OWNER}.",
+        )
+    elif roles.acting != present:
+        yield Difference(
+            Kind.UNDECIDED,
+            f"The dump has no tables and no grants, so it cannot change the application's role from {present} to "
+            f"{roles.acting}. Give --as-role to the import of the tables, and leave it out here.",
+        )
 
 
 def _of_named_roles(psql: PsqlPipe, source: Source, roles: SourceRoles) -> Iterator[Difference]:

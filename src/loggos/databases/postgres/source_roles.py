@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 from loggos.databases.postgres.dump_header import AS_OWNER, SOURCE_ROLES
 from loggos.databases.postgres.dump_text import NAME, encoded, identifier, literal, name_of, pattern, run_if, text_literal
 from loggos.databases.postgres.logins import user_of
+from loggos.databases.postgres.omissions import TABLE
 from loggos.fleet.managed.postgres.names import DATABASE, KEEPER, OWNER, REPLICATOR, SUPERUSER
 from loggos.fleet.managed.postgres.role_rules import READS, WRITES
 
@@ -63,6 +64,7 @@ class SourceRoles:
     def __init__(self, source: Source, named: Sequence[str] = ()) -> None:
         self.created: list[str] = []  # These roles were created without a login, if they were missing.
         self.grantees: set[str] = set()  # The dump grants something to these roles of the source.
+        self.has_tables = False  # The dump creates tables, unlike one that has only their rows.
         self._source = source
         self._named = tuple(named)
         self._postponed: list[bytes] = []
@@ -120,6 +122,7 @@ class SourceRoles:
 
     def postpones(self, statement: bytes) -> bool:
         """Return whether a statement must wait for `finish`, because only the whole dump shows who the main owner is."""
+        self.has_tables = self.has_tables or bool(TABLE.match(statement))
         grant = _GRANT.match(statement)
         if grant and name_of(grant[2]) not in (READS, WRITES):
             self.grantees.add(name_of(grant[2]))
@@ -162,7 +165,7 @@ class SourceRoles:
             create = b"CREATE ROLE %s NOINHERIT ROLE %s" % (identifier(SOURCE_ROLES), identifier(OWNER))
             yield run_if(_is_missing(SOURCE_ROLES), create)
             yield from (_grant_if_harmless(role, SOURCE_ROLES) for role in self.created)
-        if acting == OWNER:
+        if acting == OWNER or not (self.has_tables or self.grantees):  # Rows alone change no rights.
             return
         if not self.grantees:
             yield encoded(_GRANT_ALL.format(role=text_literal(acting)))
