@@ -23,10 +23,10 @@ ALONE = ("tests/fleet/scarcity/", "tests/fleet/test_busy_machine")  # they exhau
 JOBS = {
     "slow": {
         "slow-platform": (
-            *("fleet/", "cli/fleet/", "databases/", "deployment/", "capacity/"),
-            *("operations/", "backups/"),
+            *("fleet/", "cli/fleet/", "deployment/", "capacity/", "operations/"),
             *("keys/", "security/", "docs/", "ui/", "guest/"),
         ),
+        "slow-data": ("databases/", "backups/"),
         "slow-services": ("",),
     },
     "full": {

@@ -15,6 +15,7 @@ jobs:
       matrix:
         job: # as `dev.py test-full --list` prints them; a test keeps the two equal
           - slow-platform
+          - slow-data
           - slow-services
           - consensus
           - simulator
