@@ -72,6 +72,7 @@ ReduceOption = Annotated[
     bool, Option("--reduce-replication", help="Allow fewer replicas than a topic's or a file's replication factor")
 ]
 LossOption = Annotated[bool, Option("--accept-loss", help="Give up the data of which the node has the last copy")]
+DiscardOption = Annotated[bool, Option("--discard-data", help="Move replicas although they have data outside their volumes")]
 _TOKEN_MINUTES = Duration("m", bare="m", low="1m", high=f"{TOKEN_MINUTES_MAX}m")
 ExpiresOption = Annotated[int, _TOKEN_MINUTES.option("--expires-minutes", help="How long the join token is valid")]
 
@@ -133,6 +134,13 @@ def _as_json(value: object) -> str:
     return json.dumps(msgspec.to_builtins(value))
 
 
+def _require_nothing_lost(api: AdminClient, members: list[MemberView], member: MemberView) -> None:
+    from loggos.operations.members.unkept_data import data_obstacle
+
+    if obstacle := data_obstacle(api, members, member):
+        raise CommandError(Situation.REJECTED, obstacle)
+
+
 def _print_join_command(issued: Invitation, as_json: bool) -> None:
     print(json.dumps({**issued, "command": join_command(issued)}) if as_json else shown_join_command(issued))
 
@@ -165,6 +173,7 @@ def maintain(
     node: NodeArgument,
     cancel: Annotated[bool, Option("--cancel", help="End the maintenance, so that the node takes its share again")] = False,
     wait: Annotated[bool, Option(help="Show the progress until the node has handed over what it can")] = True,
+    discard_data: DiscardOption = False,
     as_json: JsonOption = False,
 ) -> None:
     """Move a node's leaderships and tasks away, and keep its data.
@@ -179,6 +188,8 @@ def maintain(
     if member.is_in_maintenance is msgspec.UNSET:
         raise CommandError(Situation.REJECTED, "maintenance needs Loggos 0.8 or later on all nodes: finish the upgrade first")
     api = avoiding(api, members, member)
+    if not (cancel or discard_data):
+        _require_nothing_lost(api, members, member)
     send_repeatable(api, MEMBERS_MAINTAIN(node=member.node, joined=member.joined, cancel=cancel))
     if wait and not cancel:
         progress = wait_for_maintenance(api, member, warn)
@@ -233,6 +244,7 @@ def drain(
     cancel: Annotated[bool, Option("--cancel", help="End the drain, so that the node takes its share again")] = False,
     wait: Annotated[bool, Option(help="Show the progress until the node holds no data")] = True,
     reduce_replication: ReduceOption = False,
+    discard_data: DiscardOption = False,
     as_json: JsonOption = False,
 ) -> None:
     """Move a node's partitions, blocks and tasks to the other nodes.
@@ -246,6 +258,8 @@ def drain(
     api, members = admin.connect()
     member = find_member(members, node)
     api = avoiding(api, members, member)
+    if not (cancel or discard_data):
+        _require_nothing_lost(api, members, member)
     if cancel:
         api.send(MEMBERS_CANCEL_DRAIN.request(member_id(member)))
     else:
@@ -264,6 +278,7 @@ def remove(
     node: NodeArgument,
     reduce_replication: ReduceOption = False,
     accept_loss: LossOption = False,
+    discard_data: DiscardOption = False,
     yes: YesOption = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Show what the cluster would be like without the node")] = False,
     as_json: JsonOption = False,
@@ -290,6 +305,8 @@ def remove(
     progress = send_repeatable(api, MEMBERS_PROGRESS.request(member_id(member)))
     if progress.lost_volumes and not accept_loss:
         raise CommandError(Situation.REJECTED, volume_obstacle(node, progress.lost_volumes))
+    if not discard_data:
+        _require_nothing_lost(api, members, member)
     if dry_run:
         raise Exit(0 if holds else 1)
     state = describe_state(member)

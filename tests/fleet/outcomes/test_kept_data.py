@@ -44,8 +44,12 @@ def test_no_command_ends_a_replica_with_data_and_the_printed_steps_keep_it(fleet
     project.visit("/upload").raise_for_status()
     (tmp_path / "values").write_text("OTHER=1")
     assert "unchanged" in project.apply(SQLITE.format("a"))
-    refusals = [project.apply(SQLITE.format("b"), code=1)]
+    assert "would stop" not in run(project, "fleet apply --dry-run")
+    refusals = [project.apply(SQLITE.format("b"), code=1), run(project, "fleet apply --dry-run")]
+    assert "would stop" not in run(project, "fleet apply --dry-run --discard-data")
     for command in (
+        "members drain 1",
+        "members maintain 1",
         "fleet revert diary",
         "fleet restart diary",
         "fleet scale diary.web 0",

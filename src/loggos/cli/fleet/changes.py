@@ -52,7 +52,16 @@ if TYPE_CHECKING:
     from loggos.fleet.state.applications import Environment
 
 # The arguments of `fleet.apply` that an older agent may reject: those that a release can do without, and what the others are for.
-_DISPENSABLE: Final = ("project", "may_replace", "may_discard", "commit", "keeps", "default_replicas", "is_separated")
+_DISPENSABLE: Final = (
+    "project",
+    "may_replace",
+    "may_discard",
+    "predicts_loss",
+    "commit",
+    "keeps",
+    "default_replicas",
+    "is_separated",
+)
 _INDISPENSABLE: Final = {"environment": "environments", "pages": "pages of applications"}
 
 
@@ -123,6 +132,7 @@ def release_file(
 
     `claim` has the arguments that do not come from the file, such as the project.
     """
+    claim = msgspec.structs.replace(claim, predicts_loss=is_dry_run)
     submission = _submit(api, read, specs, claim, is_dry_run=is_dry_run)
     specs = with_database_replicas(specs, submission.workloads)
     for warning in submission.warnings:
@@ -210,6 +220,7 @@ def _submit(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec], cl
         project=claim.project,
         may_replace=claim.may_replace,
         may_discard=claim.may_discard,
+        predicts_loss=claim.predicts_loss,
         commit=claim.commit,
         environment=file.environment,
         is_separated=file.environment is not None,

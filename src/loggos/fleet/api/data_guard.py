@@ -34,30 +34,37 @@ SERVICES_NAMED: Final = 5  # in one error
 async def require_nothing_lost(
     context: Agent, call: Call, names: Iterable[str], *, may_discard: bool, wanted: Sequence[WorkloadSpec] = ()
 ) -> None:
-    """Raise ApiError if a replica of one of the named workloads has data that would end with it.
+    """Raise ApiError if a replica of one of the named workloads has data that would end with it."""
+    if loss := await describe_loss(context, call, names, may_discard=may_discard, wanted=wanted):
+        raise ApiError(f"nothing was changed, because {loss}", 409)
+
+
+async def describe_loss(
+    context: Agent, call: Call, names: Iterable[str], *, may_discard: bool, wanted: Sequence[WorkloadSpec] = (), node: int = 0
+) -> str:
+    """Return which data would end with the replicas of the named workloads, or with those on `node`, and what to do, or "".
 
     `may_discard` is the owner's consent, which needs the right to give up data. `wanted` has the specifications that are being
     applied, whose `disposable` already counts.
     """
     declared = {spec.name: spec.disposable for spec in wanted}
     guarded = [name for name in sorted(set(names)) if not (may_discard and allows(call.principal, FleetRight.SUBMIT, name))]
-    tasks = [task for name in guarded for task in searchable_replicas(context.machine, name)]
+    tasks = [task for name in guarded for task in searchable_replicas(context.machine, name) if node in (0, task.node)]
     inspections = await asyncio.gather(*(inspect_files(context, task, declared.get(task.workload, ())) for task in tasks))
     at_risk: dict[str, dict[int, Inspection]] = {}
     for task, inspection in zip(tasks, inspections, strict=True):
         if inspection.databases or inspection.files or inspection.is_unfinished:
             at_risk.setdefault(task.workload, {})[task.id] = inspection
     if not at_risk:
-        return
+        return ""
     first = next(iter(at_risk))
     if may_discard:
         require(context.access, call, FleetRight.SUBMIT, first, action=f"discard the data of {first}")
     causes = [_cause(call, name, found) for name, found in list(at_risk.items())[:SERVICES_NAMED]]
-    raise ApiError(
-        f"nothing was changed, because this would delete data outside volumes: {'; '.join(causes)}. To keep the data, run "
+    return (
+        f"this would delete data outside volumes: {'; '.join(causes)}. To keep the data, run "
         f"`loggos fleet save {first} FOLDER`, which says how to move it to a volume. If such files are never needed, list them "
-        'in the service\'s `disposable`, as in disposable = ["scratch/"]. To delete them this once, add --discard-data',
-        409,
+        'in the service\'s `disposable`, as in disposable = ["scratch/"]. To delete them this once, add --discard-data'
     )
 
 

@@ -26,7 +26,7 @@ from loggos.fleet.api.admission import (
 from loggos.fleet.api.applications import WATCH_PAUSE_S, ApplicationApi
 from loggos.fleet.api.apply_checks import ApplyCheck, apply_after_checks
 from loggos.fleet.api.choices import with_choices, with_settings, with_warnings
-from loggos.fleet.api.data_guard import ended_by_submission, require_nothing_lost
+from loggos.fleet.api.data_guard import describe_loss, ended_by_submission, require_nothing_lost
 from loggos.fleet.api.endpoints.workloads import (
     FLEET_APPLY,
     FLEET_LIST,
@@ -225,11 +225,19 @@ class WorkloadApi:
         prefixes = {prefix_of(scope) for scope in map(scope_of, secrets) if scope in machine.applications}
         for name in sorted({*secrets, *prefixes, *submission.removed}):
             require(access, call, FleetRight.DEPLOY, name)
-        if arguments.is_dry_run:
-            return submission
         ended = ended_by_submission(machine, stored, submission)
+        if arguments.is_dry_run:
+            return await self._with_loss(call, arguments, submission, ended) if arguments.predicts_loss else submission
         await require_nothing_lost(self._context, call, ended, may_discard=arguments.may_discard, wanted=specs)
         return await self._commit(call, command, submission, arguments.may_replace)
+
+    async def _with_loss(self, call: Call, arguments: Submit, submission: Submission, ended: Sequence[str]) -> Submission:
+        """Add a warning to the result of a dry run if the real one would stop for data outside volumes."""
+        loss = await describe_loss(self._context, call, ended, may_discard=arguments.may_discard, wanted=arguments.specs)
+        if not loss:
+            return submission
+        warning = f"without --dry-run, the command would stop, because {loss}"
+        return msgspec.structs.replace(submission, warnings=(*submission.warnings, warning))
 
     def _setting_refusals(self, spec: WorkloadSpec) -> Iterator[Refusal]:
         """Yield a refusal for a schedule that is invalid, and one for a setting that needs a higher feature level."""

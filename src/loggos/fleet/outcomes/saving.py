@@ -1,5 +1,7 @@
 """Serves `fleet.written` and `fleet.read_written`, with which `loggos fleet save` downloads a replica's data outside volumes.
 
+It also serves `fleet.search_node`, which finds such data before a node is emptied.
+
 The agent that gets a call passes it to the agent of the replica's node, which asks its runner. Paths are bytes, since a task
 may choose names that are not valid in UTF-8.
 """
@@ -9,12 +11,23 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.agent.calls import Routes
+from loggos.fleet.agent.calls import Routes, allows
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.api.data_guard import searchable_replicas
-from loggos.fleet.api.endpoints.written import FLEET_READ_WRITTEN, FLEET_WRITTEN, Chunk, ListWritten, ReadWritten, WrittenPage
+from loggos.fleet.api.data_guard import describe_loss, searchable_replicas
+from loggos.fleet.api.endpoints.written import (
+    FLEET_READ_WRITTEN,
+    FLEET_SEARCH_NODE,
+    FLEET_WRITTEN,
+    Chunk,
+    ListWritten,
+    NodeLoss,
+    ReadWritten,
+    SearchNode,
+    WrittenPage,
+)
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.node.api import ApiError, Call, route_table, serve
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
@@ -36,7 +49,9 @@ class SavingApi:
         self._agent = agent
         self._runner = runner
         self._readiness = readiness
-        self.routes: Routes = route_table(serve(FLEET_WRITTEN, self._list), serve(FLEET_READ_WRITTEN, self._read))
+        self.routes: Routes = route_table(
+            serve(FLEET_WRITTEN, self._list), serve(FLEET_READ_WRITTEN, self._read), serve(FLEET_SEARCH_NODE, self._search_node)
+        )
         agent.answer(LIST, ListWritten, self._list_here)
         agent.answer(READ, ReadWritten, self._read_here)
 
@@ -45,6 +60,10 @@ class SavingApi:
         if task is None:
             raise ApiError(f"task {task_id} is not a running replica of {name[:80]} on a node that responds", 409)
         return task
+
+    async def _search_node(self, call: Call, arguments: SearchNode) -> NodeLoss:
+        names = [row.name for row in self._agent.machine.workloads if allows(call.principal, FleetRight.VIEW, row.name)]
+        return NodeLoss(await describe_loss(self._agent, call, names, may_discard=False, node=arguments.node))
 
     async def _list(self, call: Call, arguments: ListWritten) -> WrittenPage:
         task = self._replica(arguments.name, arguments.task)

@@ -12,6 +12,7 @@ from loggos.base.volume_loss import volume_obstacle
 from loggos.client import membership
 from loggos.client.admin_api import AdminClient
 from loggos.client.membership import member_id
+from loggos.operations.members.unkept_data import data_obstacle
 from loggos.protocols.api.members import (
     MEMBERS_CANCEL_DRAIN,
     MEMBERS_DRAIN,
@@ -23,6 +24,7 @@ from loggos.protocols.api.members import (
 )
 from loggos.ui.actions import Action, Done, Input, command_words
 from loggos.ui.admin.members import find_member, load_members
+from loggos.ui.fleet.actions import DiscardInput
 from loggos.ui.formatting import counted
 from loggos.ui.request import Request, link
 
@@ -44,6 +46,10 @@ class _MemberAction(Action, frozen=True, kw_only=True):
             raise InputError(f"node {self.node} was replaced meanwhile: close this dialog, and check the node again")
         return members, member
 
+    def _require_nothing_lost(self, api: AdminClient, members: list[MemberView], member: MemberView) -> None:
+        if obstacle := data_obstacle(api, members, member):
+            raise InputError(obstacle)
+
 
 class Drain(_MemberAction, frozen=True):
     """Starts to move a member's data and tasks to the others."""
@@ -52,12 +58,17 @@ class Drain(_MemberAction, frozen=True):
     BUTTON = "Drain"
     WARNING = "Its partitions and blocks move to the other nodes, and its tasks are restarted there. It stays a member."
     reduce_replication: ReduceReplication = False
+    discard: DiscardInput = False
 
     def command(self) -> list[str]:
-        return command_words("members drain", [str(self.node)], "--no-wait", reduce_replication=self.reduce_replication)
+        return command_words(
+            "members drain", [str(self.node)], "--no-wait", reduce_replication=self.reduce_replication, discard_data=self.discard
+        )
 
     def run(self, request: Request) -> Done:
-        _, member = self._find(request)
+        members, member = self._find(request)
+        if not self.discard:
+            self._require_nothing_lost(request.clients.admin, members, member)
         request.clients.admin.send(
             MEMBERS_DRAIN(node=member.node, joined=member.joined, reduce_replication=self.reduce_replication)
         )
@@ -88,10 +99,15 @@ class RemoveMember(_MemberAction, frozen=True):
     effects: str = ""
     reduce_replication: ReduceReplication = False
     accept_loss: Annotated[bool, Input("Accept data loss", "what the node cannot hand over is lost permanently")] = False
+    discard: DiscardInput = False
 
     def command(self) -> list[str]:
         return command_words(
-            "members remove", [str(self.node)], reduce_replication=self.reduce_replication, accept_loss=self.accept_loss
+            "members remove",
+            [str(self.node)],
+            reduce_replication=self.reduce_replication,
+            accept_loss=self.accept_loss,
+            discard_data=self.discard,
         )
 
     def run(self, request: Request) -> Done:
@@ -102,6 +118,8 @@ class RemoveMember(_MemberAction, frozen=True):
         volumes = api.send(MEMBERS_PROGRESS.request(member_id(member))).lost_volumes
         if volumes and not self.accept_loss:
             raise InputError(volume_obstacle(self.node, volumes))
+        if not self.discard:
+            self._require_nothing_lost(api, members, member)
         api.send(
             MEMBERS_DRAIN(
                 node=member.node, joined=member.joined, reduce_replication=self.reduce_replication, accept_loss=self.accept_loss

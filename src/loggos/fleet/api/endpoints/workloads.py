@@ -59,6 +59,7 @@ class Submit(Arguments, frozen=True):
     default_replicas: tuple[str, ...] = ()  # the databases whose number of replicas the cluster chooses
     is_separated: bool = False  # the client has checked that the environment inherits no access from its base
     may_discard: bool = False  # whether replicas may end although they have data outside their volumes
+    predicts_loss: bool = False  # whether a dry run searches for such data, which needs the specifications with their code
 
 
 class ListWorkloads(Arguments, frozen=True):

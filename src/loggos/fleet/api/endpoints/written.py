@@ -1,4 +1,4 @@
-"""Declares the API endpoints that list and read the data which a replica has written outside its volumes."""
+"""Declares the API endpoints that find, list and read the data which a replica has written outside its volumes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Annotated, Final
 import msgspec
 
 from loggos.fleet.api.endpoints.workloads import Named
-from loggos.protocols.api.endpoint import Endpoint
+from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import FleetRight
 
 
@@ -41,5 +41,18 @@ class Chunk(msgspec.Struct, frozen=True):
     is_last: bool
 
 
+class SearchNode(Arguments, frozen=True):
+    """Asks which data would end with the replicas on a node."""
+
+    node: Annotated[int, msgspec.Meta(ge=1)]
+
+
+class NodeLoss(msgspec.Struct, frozen=True):
+    """The data and what to do about it, in words that can follow "because", or "" if there is none."""
+
+    loss: str = ""
+
+
+FLEET_SEARCH_NODE: Final = Endpoint("fleet.search_node", FleetRight.VIEW, SearchNode, NodeLoss, level=9)
 FLEET_WRITTEN: Final = Endpoint("fleet.written", FleetRight.EXEC, ListWritten, WrittenPage, level=9)
 FLEET_READ_WRITTEN: Final = Endpoint("fleet.read_written", FleetRight.EXEC, ReadWritten, Chunk, level=9)

@@ -1,0 +1,31 @@
+"""Keeps a drain, a removal or a maintenance from ending replicas that have data outside their volumes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from loggos.client.admin_api import AdminClient, AdminError
+from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.client.fleet.api import FleetClient
+from loggos.client.membership import member_id, send_repeatable
+from loggos.fleet.api.endpoints.written import FLEET_SEARCH_NODE
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.members import MEMBERS_PROGRESS, MemberView
+
+
+def data_obstacle(api: AdminClient, members: Sequence[MemberView], member: MemberView) -> str:
+    """Return why the tasks of a member must not be moved unasked, or ""."""
+    if not member.is_connected or not send_repeatable(api, MEMBERS_PROGRESS.request(member_id(member))).tasks:
+        return ""
+    cluster = ",".join(each.zookeeper for each in members if each.zookeeper and each.is_connected)
+    try:
+        with FleetClient(cluster, api.profile) as fleet:
+            loss = fleet.send_through_election(FLEET_SEARCH_NODE(node=member.node)).loss
+    except (AdminError, ConnectError, OutcomeUnknown) as error:
+        if isinstance(error, AdminError) and error.code is ErrorCode.UNKNOWN_ENDPOINT:  # An upgrade must be able to go on.
+            return ""
+        loss = (
+            f"the replicas on node {member.node} cannot be searched for data outside volumes: {error}. "
+            "To move them anyway, add --discard-data"
+        )
+    return loss and f"nothing was changed, because {loss}"
