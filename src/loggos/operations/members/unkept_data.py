@@ -22,7 +22,7 @@ def data_obstacle(api: AdminClient, members: Sequence[MemberView], member: Membe
         with FleetClient(cluster, api.profile) as fleet:
             loss = fleet.send_through_election(FLEET_SEARCH_NODE(node=member.node)).loss
     except (AdminError, ConnectError, OutcomeUnknown) as error:
-        if isinstance(error, AdminError) and error.code is ErrorCode.UNKNOWN_ENDPOINT:  # An upgrade must be able to go on.
+        if isinstance(error, AdminError) and error.code is ErrorCode.UNKNOWN_ENDPOINT:  # An upgrade must be able to continue.
             return ""
         loss = (
             f"the replicas on node {member.node} cannot be searched for data outside volumes: {error}. "
