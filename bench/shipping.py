@@ -12,6 +12,7 @@ import signal
 import sys
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -26,6 +27,7 @@ from loggos.databases.redis.connection import Connection
 from loggos.security.profile import load_profile
 
 STORED_BYTES: Final = 1_000  # of each object that is there before
+FILL_THREADS: Final = 48  # Concurrent writes share their syncs.
 UPLOAD_BYTES: Final = 50_000
 RATES: Final = ((0, 0), (1, 10), (10, 100), (10, 1_000))  # uploads and Redis writes per second
 COLUMNS: Final = ("uploads/s", "Redis writes/s", "changed", "sent to the store", "files written", "shipping's CPU")
@@ -76,8 +78,8 @@ async def measure(site: LocalSite, fs: LoggosFileSystem, home: Path, given: argp
     redis = Connection(client["JOBS_HOST"], int(client["JOBS_PORT"]), None, *login, timeout_s=120)
     for first in range(0, given.keys, FILL_KEYS):
         await redis.call("EVAL", WRITE, 0, first, FILL_KEYS, POOL)
-    for _ in range(given.objects // 1_000):
-        fs.pipe(random_objects(1_000, STORED_BYTES))
+    with ThreadPoolExecutor(FILL_THREADS) as pool:
+        list(pool.map(lambda _: fs.pipe(random_objects(100, STORED_BYTES)), range(given.objects // 100)))
     await_archive(site)
     (home / "passphrase").write_text(uuid.uuid4().hex)
     store = home / "store"
