@@ -91,7 +91,8 @@ def test_one_machine_grows_to_four_and_mistakes_change_nothing(containers):
     began = time.monotonic()
     assert "Cluster 'loggos' has 1 node, of which 1 is up." in laptop.run("loggos setup root@a --extra backup")
     print(f"=== one machine took {time.monotonic() - began:.0f} s")
-    assert first.run("systemctl is-enabled postgresql redis-server", code=1).split() == ["disabled"] * 2
+    assert first.run("systemctl is-enabled postgresql redis-server pgbouncer", code=1).split() == ["disabled"] * 3
+    first.run("systemctl is-active pgbouncer.service pgbouncer.socket", code=3)
     node = steps.unit(first, "loggos", "MainPID")
     assert "also name one of that cluster's machines" in laptop.run("loggos setup root@b", code=2)
 

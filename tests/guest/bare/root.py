@@ -23,7 +23,7 @@ from tests.guest.image import CACHE, DEBIAN_13, EARLIER_REQUIREMENTS, ROOT, call
 DEBIAN_PYTHON = "3.13"  # on which earlier releases run
 RELEASE = "a4525bf9"  # 0.24.0
 INSTALLED = "systemd-sysv,dbus,openssh-server,sudo,iproute2,procps,ca-certificates,kmod,tzdata,netbase"
-AVAILABLE = "python3-venv nftables postgresql redis-server curl runc buildah netavark"
+AVAILABLE = "python3-venv nftables postgresql redis-server pgbouncer postgresql-17-pgvector memcached curl runc buildah netavark"
 EXTRAS = ("backup", "dns")
 # $1 is the root. The repository is built inside it, because only its own apt knows which dependencies are missing.
 FILL_REPOSITORY = rf"""

@@ -113,7 +113,7 @@ def test_the_plan_names_what_each_machine_gets_and_no_secret():
         "  install loggos[dns]",
         "  keep node 1 of the cluster 'loggos'",
         "b (debian 13)",
-        "  install the packages python3-venv, nftables, redis-server, runc, buildah, netavark",
+        "  install the packages python3-venv, nftables, pgbouncer, redis-server, runc, buildah, netavark",
         "  install Python 3.14",
         "  install loggos[backup,dns] 0.25.0, gcsfs",
         "  join the cluster",

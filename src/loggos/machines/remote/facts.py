@@ -27,7 +27,7 @@ PYTHON: Final = "3.14"  # The version that uv installs on a machine that has no 
 # The first release of each distribution whose own PostgreSQL and Redis suit Loggos.
 _APT_RELEASES: Final = {"debian": (12,), "ubuntu": (24, 4)}
 # The Debian package that provides each program.
-_APT_PACKAGES: Final = {"nft": "nftables", "postgres": "postgresql", "redis-server": "redis-server"}
+_APT_PACKAGES: Final = {"nft": "nftables", "postgres": "postgresql", "pgbouncer": "pgbouncer", "redis-server": "redis-server"}
 # The packages for running and building images, by program. Debian 13's buildah only recommends netavark, but fails without it.
 _IMAGE_PACKAGES: Final = {"runc": ("runc",), "buildah": ("buildah", "netavark")}
 _INSTALLERS: Final = frozenset({"pip", "setuptools", "wheel"})
@@ -70,7 +70,7 @@ class Facts:
     has_python: bool = False  # True if it has a Python for Loggos that all users can run.
     has_any_python: bool = False  # True if it has a Python of any version with which pip can install uv.
     node_python: str = ""  # The minor version of the Python in /opt/loggos, such as "3.11".
-    programs: frozenset[str] = frozenset()  # Those of systemd, nft, postgres, redis-server, runc and buildah that it has.
+    programs: frozenset[str] = frozenset()  # Those of systemd, nft, the databases and the tools for images that it has.
     free_mib: int = 0  # The free space in /opt.
     used_mib: int = 0  # The size of the present installation.
     version: str = ""

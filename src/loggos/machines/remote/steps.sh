@@ -15,6 +15,7 @@ PYTHON=3.14 # as in facts.py
 PYTHONS=/opt/loggos-python # has uv, and the Python that it has installed
 LOCK=/run/loggos-setup.lock
 UNIT=/etc/systemd/system/loggos.service
+UNIT_FILES='s,^(/usr)?/lib/systemd/system/([^/@]+\.(service|socket))$,\2,p' # for sed, which prints the names of units
 
 # Runs one step at a time, and to its end, also if the connection is lost: the second `cat` then takes the output.
 run_step() {
@@ -117,6 +118,7 @@ inspect() {
     has nft && fact program nft
     has runc && fact program runc
     has buildah && fact program buildah
+    has pgbouncer && fact program pgbouncer
     has redis-server && fact program redis-server
     { has postgres || ls /usr/lib/postgresql/*/bin/postgres >/dev/null; } && fact program postgres
     inspect_installation
@@ -180,6 +182,15 @@ when_unlocked() {
 
 apt_install() { when_unlocked apt-get -q -y -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold install "$@"; }
 
+# Stops and disables the services and sockets of packages. Templates have no state of their own.
+disable_services() {
+    for unit in $(dpkg-query --listfiles "$@" 2>/dev/null | sed -En "$UNIT_FILES" | sort -u); do
+        if test "$(systemctl is-enabled "$unit" 2>/dev/null)" = enabled || systemctl is-active --quiet "$unit"; then
+            systemctl disable --quiet --now "$unit"
+        fi
+    done
+}
+
 # Loggos starts the databases itself. A server that the machine had before is not in the arguments, and so keeps running.
 install_packages() {
     export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
@@ -209,6 +220,7 @@ install_packages() {
     for package; do
         case $package in
         postgresql | redis-server) systemctl disable --now "$package" ;;
+        pgbouncer) disable_services "$package" ;;
         esac
     done
     rm "$PACKAGES"
