@@ -21,6 +21,7 @@ PAGES = """
     /applications/release?name=a&number=1 /applications/secrets?name=a /certificates /databases
     /databases/show?name=a&range
     /services /services/show?name=a&runs&range /services/logs?name=a&cursor&offsets&task&run&stream
+    /applications/requests?name=a&cursor&search /applications/request?id=a&owner
     /applications/logs?name=a&cursor&search&since=2026-01-31T12:00&until&from_us
     /services/revisions?name=a /services/events?name=a
     /tasks /tasks/show?name=a /tasks/logs?name=a /tasks/revisions?name=a /tasks/events?name=a

@@ -9,6 +9,7 @@ from loggos.console.admin import alerts, backups, member_actions, members, user_
 from loggos.console.admin.caller import limited_by_grants
 from loggos.console.applications import actions as application_actions
 from loggos.console.applications import pages as application_pages
+from loggos.console.applications.request_page import show_request
 from loggos.console.area import Page
 from loggos.console.capacity.page import capacity
 from loggos.console.coordination import actions as znode_actions
@@ -34,6 +35,8 @@ PAGES: Final[dict[str, Page]] = {
     "/applications": limited_by_grants(application_pages.applications),
     "/applications/show": application_pages.application,
     "/applications/logs": application_pages.logs,
+    "/applications/requests": application_pages.requests,
+    "/applications/request": show_request,
     "/applications/releases": application_pages.releases,
     "/applications/release": application_pages.release,
     "/applications/secrets": application_pages.secrets,

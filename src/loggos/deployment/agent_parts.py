@@ -25,6 +25,7 @@ from loggos.deployment.workloads.volume_import import VolumeImport
 from loggos.fleet.agent.managed_parts import Host
 from loggos.fleet.agent.reconciler import Reconciler
 from loggos.fleet.api.log_search import LogSearchApi
+from loggos.fleet.api.request_search import RequestSearchApi
 from loggos.fleet.assembly import AgentParts, Stage, combine
 from loggos.fleet.logs.node_logs import NodeLogs
 from loggos.fleet.outcomes.first_readiness import FirstReadiness
@@ -112,4 +113,5 @@ def _log_parts(shared: Collaborators) -> AgentParts:
     agent = shared.host.agent
     search = LogSearchApi(agent, shared.node_logs)
     search.archive = TopicArchive(agent)
-    return AgentParts(apis=(search,), handlers=(LogShipper(agent, shared.node_logs),))
+    requests = RequestSearchApi(agent, search, shared.host.keys)
+    return AgentParts(apis=(search, requests), handlers=(LogShipper(agent, shared.node_logs),))

@@ -38,6 +38,7 @@ admit, send and respond.
     forwarding.py   reads the fields of trusted balancers, without I/O
     request_marks.py  a request's id and time of arrival, as fields for its replica
     access_log.py   one line for each request
+    owners.py       whose request the proxy has answered itself, for that line
     heads.py        parses and rebuilds the heads of requests and responses, without I/O
     bodies.py       finds the end of a body, without I/O
     memory.py       the bound on what all clients hold together

@@ -2,6 +2,8 @@
 
 The event loop formats lines in batches, which costs less CPU than one by one, and a thread writes them. While the output does
 not keep up, lines are dropped and counted. Query strings and fields other than the id are left out: they may hold secrets.
+
+The field `service` decides who may read a line, so no text from a visitor may contain a space (protocols/access_lines.py).
 """
 
 from __future__ import annotations
@@ -16,6 +18,8 @@ import time
 from collections.abc import Iterator
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final
+
+from loggos.protocols.access_lines import DROPPED
 
 if TYPE_CHECKING:
     from loggos.proxy.heads import Request
@@ -95,7 +99,7 @@ class AccessLog:
             return
         lines = list(_formatted(entries, self._time))
         if self._dropped:
-            lines.insert(0, b"# %d lines of the access log were dropped, because its output was too slow\n" % self._dropped)
+            lines.insert(0, b"# %d%b, because its output was too slow\n" % (self._dropped, DROPPED.encode()))
             self._dropped = 0
         if batch := b"".join(lines):
             self._queued_bytes += len(batch)

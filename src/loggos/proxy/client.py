@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from loggos.proxy.access_log import NO_REQUEST_LINE, request_line
 from loggos.proxy.bodies import BadMessageError
 from loggos.proxy.heads import Request, error_response
+from loggos.proxy.owners import NOBODY
 from loggos.proxy.request_marks import ID_LINE, mark_lines
 
 if TYPE_CHECKING:
@@ -106,15 +107,19 @@ class Client(ABC):
         marks = mark_lines(request.id, request.fields.held, request.waited_s, self.is_trusted)
         return request.rebuilt(self.peer, self.scheme, self.forwarding, marks)
 
-    def log(self, status: int, request: Request | None = None) -> None:
-        """Write an access log line for a request that reached no service. `request` is None if it could not be parsed."""
+    def log(self, status: int, request: Request | None = None, owner: bytes = b"") -> None:
+        """Write an access log line for a request that has no exchange. `request` is None if it could not be parsed.
+
+        `owner` is the name of the request's service, if the caller has found that already.
+        """
         access_log = self.proxy.access_log
         if access_log is None:
             return
         if request is None:
-            access_log.add(self.peer, NO_REQUEST_LINE, b"", status, 0, b"-", "-", 0.0, b"")
+            access_log.add(self.peer, NO_REQUEST_LINE, b"", status, 0, NOBODY, "-", 0.0, b"")
         else:
-            access_log.add(self.origin, request_line(request), request.host, status, 0, b"-", "-", request.waited_s, request.id)
+            owner = owner or self.proxy.router.owners.find(request.host, request.target)
+            access_log.add(self.origin, request_line(request), request.host, status, 0, owner, "-", request.waited_s, request.id)
 
     def reject(self, status: int, reason: str, request: Request | None = None, more_lines: bytes = b"") -> None:
         """Send an error that the proxy itself generates, with the extra header lines `more_lines`, and close.

@@ -36,10 +36,10 @@ def serve(client: Client, request: Request, now_s: float) -> None:
     if service.rate_limit is not None and not is_probe:
         wait_s = service.rate_limit.wait_s(client.origin, now_s)
         if wait_s:
-            _throttle(client, request, ceil(wait_s))
+            _throttle(client, request, service, ceil(wait_s))
             return
     if service.password is not None and not service.password.admits(request):
-        client.log(401, request)
+        client.log(401, request, service.label)
         client.reject(401, "this site needs a password, with any user name", request, CHALLENGE)
         return
     client.deadline_s = now_s + service.silence_s
@@ -94,8 +94,8 @@ def _route(client: Client, request: Request) -> Service | None:
     return service
 
 
-def _throttle(client: Client, request: Request, wait_s: int) -> None:
-    client.log(429, request)
+def _throttle(client: Client, request: Request, service: Service, wait_s: int) -> None:
+    client.log(429, request, service.label)
     reason = f"this client has sent too many requests: try again in {wait_s} s"
     client.reject(429, reason, request, b"Retry-After: %d\r\n" % wait_s)
 

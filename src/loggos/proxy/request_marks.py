@@ -15,12 +15,14 @@ from collections.abc import Iterator
 from time import time
 from typing import Final
 
+from loggos.protocols.access_lines import REQUEST_ID
+
 ID: Final = b"x-request-id"
 START: Final = b"x-request-start"
 ID_LINE: Final = b"X-Request-Id: %b\r\n"
 _OWN_LINES: Final = ID_LINE + b"X-Request-Start: t=%.3f\r\n"  # seconds since 1970, as is usual with nginx
 _PASSED_LINES: Final = ID_LINE + b"X-Request-Start: %b\r\n"
-_SAFE_ID: Final = re.compile(rb"[0-9A-Za-z._:@+/=|-]{1,200}")
+_SAFE_ID: Final = re.compile(REQUEST_ID.encode())
 _TIME: Final = re.compile(rb"(?:t=)?[0-9]{1,20}(?:\.[0-9]{1,9})?")
 _BATCH_IDS: Final = 256
 # The template of a UUID of version 4 (RFC 9562, section 5.4), in which each x is a random digit. The space separates ids.

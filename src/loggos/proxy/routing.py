@@ -22,6 +22,7 @@ from loggos.proxy.bodies import BadMessageError
 from loggos.proxy.buckets import first_segment
 from loggos.proxy.meter import Meter
 from loggos.proxy.own_zone import OwnZoneFirst
+from loggos.proxy.owners import Owners
 from loggos.proxy.pages import OwnPages
 from loggos.proxy.password import Password, with_locked_routes
 from loggos.proxy.paths import longest_prefix
@@ -191,6 +192,7 @@ class Router:
         self.ports_changed = asyncio.Event()
         self.node_tls: NodeTls | None = None
         self.pages = OwnPages()
+        self.owners = Owners()
         self.redirects: Redirects | None = None
         self.assets = AssetCopies(settings, spawn)
         self.closed_ports: dict[int, str] = {}  # why there is no listener
@@ -238,6 +240,7 @@ class Router:
             self._services[key].configure(listing, self.node_tls)
         self._set_routes([listing for listing in routed if listing.routes], listings)
         self.pages = OwnPages(listings)
+        self.owners = Owners([*routed, *listings])
         self.redirects = Redirects(listings) if any(each.redirects for each in listings) else None
         self.assets.update([replace(each, replicas=tuple(replicas[each.name])) for each in listings if each.asset_keys])
         self._buckets = {

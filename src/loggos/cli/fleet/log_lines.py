@@ -19,13 +19,14 @@ from functools import lru_cache, partial
 from itertools import groupby, islice
 from typing import TYPE_CHECKING, Final
 
-from loggos.base.errors import InputError
+from loggos.base.errors import InputError, OperationError
 from loggos.base.moments import parse_moment
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.text import warn_if_stale
 from loggos.deployment.workloads.log_search import LogSearch, Select, moment
 from loggos.deployment.workloads.logs import read_logs
+from loggos.deployment.workloads.request_lookup import look_up_request
 from loggos.fleet.logs.entries import NEVER_US, NOTICES, TEXT_CHARS_MAX, TEXTS_MAX, Entry, Filter
 
 if TYPE_CHECKING:
@@ -176,27 +177,30 @@ class LinePrinter:
         stamp = _stamp(entry.time_us, is_utc=False) if entry.time_us else "(no time)".ljust(23)
         release = f" r{entry.release}" if entry.release else ""
         author = "loggos: " if entry.stream == NOTICES else ""
-        prefix = f"{stamp}{release} [{entry.workload.partition('.')[2] or entry.workload} {entry.task}] {author}"
+        task = f" {entry.task}" if entry.task else ""  # An access line has none if no replica got the request.
+        prefix = f"{stamp}{release} [{entry.workload.partition('.')[2] or entry.workload}{task}] {author}"
         return prefix + escape_controls(entry.text).replace("\n", f"\n{prefix}") + "\n"
 
     @staticmethod
     def _objects(entry: Entry) -> str:
         """Format an entry as one JSON object for each line. "text" is the readable form, and "line" is what the task wrote."""
         stamp = f'"{_stamp(entry.time_us, is_utc=True)}Z"' if entry.time_us else "null"
-        source = f'"workload": {json.dumps(entry.workload)}, "release": {entry.release or "null"}, "task": {entry.task}'
+        source = f'"workload": {json.dumps(entry.workload)}, "release": {entry.release or "null"}'
+        source += f', "task": {entry.task or "null"}'
         start = f'{{"time": {stamp}, {source}, "node": {entry.node}, "stream": {json.dumps(entry.stream)}'
         lines = zip(entry.text.split("\n"), entry.raw.split("\n"), strict=True)
         return "".join([f'{start}, "text": {json.dumps(text)}, "line": {json.dumps(raw)}}}\n' for text, raw in lines])
 
 
 def print_search(
-    api: FleetClient, name: str, wanted: Filter, select: Select, printer: LinePrinter, lines: int | None, is_following: bool
-) -> None:
+    api: FleetClient, name: str, wanted: Filter, select: Select, printer: LinePrinter, lines: int | None, is_following: bool,
+    *, of_requests: bool = False,
+) -> None:  # fmt: skip
     """Print the last `lines` that a search finds, or all of them for None. Warn on standard error of what is missing.
 
     `name` is a workload, or an application as "APP.". `wanted` and `select` come from `read_filter`.
     """
-    search = LogSearch(api, name, wanted, select=select, will_follow=is_following)
+    search = LogSearch(api, name, wanted, select=select, will_follow=is_following, of_requests=of_requests)
     is_bounded = lines is None and not wanted.since_us and sys.stdout.isatty()
     count = TERMINAL_LINES if is_bounded else lines
     entries = search.entries() if count is None else iter(search.last(count))
@@ -223,6 +227,24 @@ def print_search(
         for batch in search.follow():
             printer.write(batch)
             reported = _report(search, printer, reported)
+
+
+def print_request(api: FleetClient, name: str, request_id: str, wanted: Filter, *, as_json: bool) -> None:
+    """Print the access line of the request with an id, and then its replica's output. Raises OperationError if there is none.
+
+    `name` is as for `print_search`, or "" for all whose logs the user may read. Only the times of `wanted` are used.
+    """
+    lookup = look_up_request(api, name, request_id, wanted.since_us, wanted.until_us)
+    printer = LinePrinter(as_json=as_json, is_merged=True, sums_losses=False)
+    for traced in lookup.requests:
+        printer.write([traced.line, *traced.output])
+        for note in traced.notes:
+            warn(note)
+    for note in lookup.notes:
+        warn(note)
+    if not lookup.requests:
+        among = f"of {name.removesuffix('.')}" if name else "whose logs you may read"
+        raise OperationError(f"no request {among} has the id {request_id}: check the id. Only the latest requests are kept")
 
 
 def _report(search: LogSearch, printer: LinePrinter, reported: int) -> int:

@@ -14,13 +14,13 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
-from typer import Option
+from typer import Argument, Option
 
 from loggos.base.errors import InputError
 from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
-from loggos.cli.fleet.applications import AnyName, find_application
+from loggos.cli.fleet.applications import find_application
 from loggos.cli.fleet.output import OUTAGE_S, Printer, follow
 from loggos.cli.fleet.releasing import application_details
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
@@ -37,13 +37,16 @@ if TYPE_CHECKING:
 
 LINE_BYTES: Final = 1024  # For --lines, this many bytes of raw output are read per line, so longer lines give fewer.
 POLL_S: Final = 0.5  # between two reads of all raw output of an application
+_NAME: Final = "An application, service or batch job. It is optional with --request-id"
+_REQUESTS: Final = "Print the proxy's line for each request to the application or service, in place of its output"
+_REQUEST_ID: Final = "Print the line of the request with this id, and what its replica wrote at that time"
 _SINCE: Final = "Only lines from this time on, such as 1h, 14:03 or 2026-01-31"
 _GREP: Final = "Only the lines and whole tracebacks that contain this text. Repeat it to find any of several"
 _LINES: Final = "Only the last lines; of raw output, those of each stream [default: all, or 1000 on a terminal without --since]"
 
 
 def logs(
-    name: AnyName,
+    name: Annotated[str, Argument(metavar="NAME", help=_NAME, show_default=False)] = "",
     since: Annotated[str, Option(metavar="TIME", help=_SINCE, show_default=False)] = "",
     until: Annotated[str, Option(metavar="TIME", help="Only lines before this time", show_default=False)] = "",
     grep: Annotated[list[str] | None, Option(metavar="TEXT", help=_GREP, show_default=False)] = None,
@@ -54,6 +57,8 @@ def logs(
     lines: Annotated[int | None, Option("--lines", "-n", min=0, help=_LINES)] = None,
     task: Annotated[int, Option(min=0, metavar="ID", help="Only this task, which may have ended", show_default=False)] = 0,
     run: Annotated[int, Option(min=0, metavar="ID", help="This run [default: the latest]", show_default=False)] = 0,
+    of_requests: Annotated[bool, Option("--requests", help=_REQUESTS)] = False,
+    request_id: Annotated[str, Option(metavar="ID", help=_REQUEST_ID, show_default=False)] = "",
     cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
@@ -65,22 +70,30 @@ def logs(
 
     Example: loggos fleet logs shop --since 14:00 --until 14:05 --grep Error
     """
-    from loggos.cli.fleet.log_lines import LinePrinter, print_search, read_filter  # Other commands start sooner without it.
+    from loggos.cli.fleet.log_lines import LinePrinter, print_request, print_search, read_filter  # for a faster start
 
     wanted, select = read_filter(since, until, grep or [], task, ignores_case=ignores_case, is_regex=is_regex)
-    is_search = bool(since or until or grep or has_times)
+    is_search = bool(since or until or grep or has_times or of_requests)
+    if not name and not request_id:
+        raise InputError("the argument NAME is missing: name an application, a service or a batch job, or give --request-id")
+    if request_id and (grep or is_following or lines is not None or task or run):
+        raise InputError("--request-id selects the lines itself: combine it only with a name, --since, --until and --json")
     if until and is_following:
         raise InputError("--follow prints what comes next, and --until ends before that: leave out one of them")
     if run and is_search:
         raise InputError("--run prints raw output, which has no times: select its lines with --task or --since")
     with fleet_client(cluster) as api:
         application = find_application(api, name)
+        owner = f"{application.name}." if application else name
+        if request_id:
+            print_request(api, owner, request_id, wanted, as_json=as_json)
+            return
         if application and run:
             raise InputError(f"--run needs a workload: name one of those that `loggos fleet show {name}` lists")
         if is_search or application or (not run and _has_times(api, name, task)):
             printer = LinePrinter(as_json=as_json, is_merged=is_search, sums_losses=bool(grep))
             try:
-                print_search(api, f"{application.name}." if application else name, wanted, select, printer, lines, is_following)
+                print_search(api, owner, wanted, select, printer, lines, is_following, of_requests=of_requests)
                 return
             except AdminError as error:
                 # Fall back to raw output if the user has rights on each workload but not on the whole application.

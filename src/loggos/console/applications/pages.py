@@ -190,6 +190,15 @@ def logs(request: Request) -> View:
     return View("applications/logs.html", f"Logs of {request.text('name')}", variables, refresh_s=0)
 
 
+def requests(request: Request) -> View:
+    """Search an application's lines of the proxies' access log."""
+    name = request.text("name")
+    is_poll = bool(request.text("cursor", ""))
+    shared = {} if is_poll else _shared(request, _details_of(request))
+    variables = {**shared, "is_poll": is_poll, "found": search_logs(request, prefix_of(name), of_requests=True)}
+    return View("applications/requests.html", f"Requests to {name}", variables, refresh_s=0)
+
+
 def secrets(request: Request) -> View:
     """List the names of an application's secrets."""
     details = _details_of(request)

@@ -53,8 +53,11 @@ class Found(NamedTuple):
     command: str
 
 
-def search_logs(request: Request, name: str) -> Found:
-    """Return the result for a request's parameters. `name` is a workload's name, or an application's name followed by a dot."""
+def search_logs(request: Request, name: str, *, of_requests: bool = False) -> Found:
+    """Return the result for a request's parameters. `name` is a workload's name, or an application's name followed by a dot.
+
+    With `of_requests`, the entries are its lines of the proxies' access log.
+    """
     wanted = _filter(request)
     before = _decode(request.text("cursor", ""))  # where the previous poll has ended, or None if this is no poll
     stream = request.text("stream", "both")
@@ -72,7 +75,7 @@ def search_logs(request: Request, name: str) -> Found:
     later = ""
     # The search bypasses the console's cache. No two searches are alike, so they would only crowd other results out.
     with request.clients.fleet() as fleet:
-        search = LogSearch(fleet, name, wanted, select=select, will_follow=follows)
+        search = LogSearch(fleet, name, wanted, select=select, will_follow=follows, of_requests=of_requests)
         if before is not None:
             entries = search.poll(before.cursor)
             if len(entries) > ENTRIES_MAX:
@@ -91,7 +94,7 @@ def search_logs(request: Request, name: str) -> Found:
     # A poll always leads to another. A page starts polling only if it is the last page, and the tasks can still write lines.
     is_followed = before is not None or (follows and not later and not search.facts.is_finished)
     notes = [note for note in search.notes if before is None or note not in before.notes]
-    return Found(entries, notes, feed if is_followed else "", later, _command(request, name, wanted))
+    return Found(entries, notes, feed if is_followed else "", later, _command(request, name, wanted, of_requests))
 
 
 def shows(line: str, text: str) -> bool:
@@ -154,9 +157,11 @@ def _decode(cursor: str) -> Feed | None:
         raise InputError(BAD_CURSOR) from None
 
 
-def _command(request: Request, name: str, wanted: Filter) -> str:
+def _command(request: Request, name: str, wanted: Filter, of_requests: bool) -> str:
     """Return the command that makes the same search in a terminal."""
     words = ["loggos", "fleet", "logs", name.removesuffix(".")]
+    if of_requests:
+        words.append("--requests")
     if wanted.task:
         words += ["--task", str(wanted.task)]
     for option in ("since", "until"):

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from loggos.base.durations import duration
 from loggos.deployment.workloads.unstamped_logs import UnstampedTask
-from loggos.fleet.api.endpoints.log_search import FLEET_SEARCH_LOGS
+from loggos.fleet.api.endpoints.log_search import FLEET_SEARCH_LOGS, FLEET_SEARCH_REQUESTS
 from loggos.fleet.logs.entries import NOTICES, Entry, Filter, Mode, Page
 from loggos.fleet.logs.messages import Cursor, Pages, Read
 
@@ -61,10 +61,15 @@ class LogSearch:
 
     `select` filters each page further. Set `will_follow` if `follow` or `poll` will be called afterwards, as in `tail -f`.
     The first read then leaves out the entries that may still grow, such as a traceback that is being written.
+    With `of_requests`, the entries are the lines of the proxies' access log for that name, and not its own output.
     """
 
-    def __init__(self, api: FleetClient, name: str, wanted: Filter, *, select: Select = list, will_follow: bool = False) -> None:
+    def __init__(
+        self, api: FleetClient, name: str, wanted: Filter, *, select: Select = list, will_follow: bool = False,
+        of_requests: bool = False,
+    ) -> None:  # fmt: skip
         self._api = api
+        self._endpoint = FLEET_SEARCH_REQUESTS if of_requests else FLEET_SEARCH_LOGS
         self._name = name
         self._filter = wanted
         self._select = select
@@ -151,6 +156,7 @@ class LogSearch:
     def _advance(self, read: Read, page: Page) -> None:
         """Record where the next poll continues on a node, given the page that this poll's `read` has returned."""
         self._add_unstamped(read, page)
+        self._note(page.note)
         if page.failure:
             self._note(f"node {read.node} {page.failure}, so its lines cannot be read at the moment")
         elif page.position is not None:
@@ -167,7 +173,7 @@ class LogSearch:
 
     def _call(self, reads: Sequence[Read], wanted: Filter, *, adds_nodes: bool) -> Pages:
         """Ask for the pages that `reads` name. With `adds_nodes`, also ask for the first page of every other node."""
-        request = FLEET_SEARCH_LOGS(
+        request = self._endpoint(
             name=self._name,
             filter=wanted,
             mode=self._mode,

@@ -32,6 +32,7 @@ from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.state.tables import FleetTables
 
 # How often a node is asked that does not respond although the cluster counts it as live. It may only be busy.
 ATTEMPTS: Final = 3
@@ -41,6 +42,15 @@ RECENT_MS: Final = 60_000
 # The timeout for the archive's list of nodes. It is a backstop, since the archive has a shorter timeout of its own.
 ARCHIVE_NODES_S: Final = 3.0
 _BY_TIME: Final = ("search", "begin")  # the modes that read a range of time; the others continue from a position
+
+
+def names_under(tables: FleetTables, call: Call, application: str) -> list[str]:
+    """Return the names on which the caller needs a right, besides the prefix, to have it on a whole application.
+
+    A grant on the application's prefix does not override one that denies a name under it.
+    """
+    denied = [each.name for each in call.principal.grants if each.is_deny and scope_of(each.name) == application]
+    return [*tables.workloads_by_scope.of(application), *denied]
 
 
 class LogSearchApi:
@@ -65,15 +75,11 @@ class LogSearchApi:
         return {"failed": await self._logs.erase(application)}
 
     def _require_on_all(self, call: Call, right: FleetRight, application: str) -> None:
-        """Raise ApiError if the caller lacks the right on any of an application's workloads, even a removed one.
-
-        A grant on the application's prefix does not override one that denies a name under it.
-        """
-        denied = [each.name for each in call.principal.grants if each.is_deny and scope_of(each.name) == application]
-        for name in (*self._agent.machine.workloads_by_scope.of(application), *denied):
+        """Raise ApiError if the caller lacks the right on any of an application's workloads, even a removed one."""
+        for name in names_under(self._agent.machine, call, application):
             require(self._agent.access, call, right, name)
 
-    def _query(self, call: Call, arguments: SearchLogs) -> Query:
+    def checked_query(self, call: Call, arguments: SearchLogs) -> Query:
         """Return the query that all nodes get. Raises ApiError for an unknown name, or if the caller lacks a right."""
         machine = self._agent.machine
         name = arguments.name
@@ -97,10 +103,15 @@ class LogSearchApi:
         return replace(query, is_backward=is_backward, entries_max=arguments.entries_max, workload=workload)
 
     async def _search(self, call: Call, arguments: SearchLogs) -> Pages:
-        """Return a page for each read, and with `adds_nodes` the first page of each further node that may have output."""
+        return await self.read_pages(call, self.checked_query(call, arguments), arguments)
+
+    async def read_pages(self, call: Call, query: Query, arguments: SearchLogs) -> Pages:
+        """Return a page for each read, and with `adds_nodes` the first page of each further node that may have output.
+
+        This checks no rights: `query` decides what is read, and the name and the filter in `arguments` are ignored.
+        """
         machine = self._agent.machine
-        query = self._query(call, arguments)
-        result = self._result_without_pages(call, query)
+        result = self.result_without_pages(call, query)
         reads = list(arguments.reads)
         is_first_call = arguments.adds_nodes and arguments.mode in _BY_TIME
         archived = await self._archived_nodes(query) if is_first_call else set()
@@ -119,7 +130,7 @@ class LogSearchApi:
         pages = await asyncio.gather(*[self._page(call, query, arguments.mode, read) for read in reads])
         return replace(result, pages=tuple(zip(reads, pages, strict=True)), archived=tuple(sorted(archived)))
 
-    def _result_without_pages(self, call: Call, query: Query) -> Pages:
+    def result_without_pages(self, call: Call, query: Query) -> Pages:
         """Return the reply's fields that come from the tables, such as `is_finished`, which tells a follower to stop.
 
         The tables are read before the pages. So if they show that all tasks have ended, the pages miss no output.

@@ -104,6 +104,8 @@ class Position(msgspec.Struct, frozen=True):
     # By task id: the offsets that were reached in stdout, stderr and NOTICES. A task that has ended and was read in full is left
     # out.
     offsets: dict[int, tuple[int, int, int]] = {}
+    # In a search of requests, this replaces the other fields. Only agents can read it (api/request_search.py).
+    sealed: bytes | msgspec.UnsetType = msgspec.UNSET
 
 
 class Page(msgspec.Struct, frozen=True):

@@ -81,8 +81,9 @@ _TEXTS: Final = {
     BY_CLIENT: LimitTexts(
         "One client sends {owner} more requests than it can serve",
         _of_client,
-        "find the client's address with `loggos fleet logs proxy`, and set `rate_limit` if it is a crawler or a flood. "
-        f"If it is your load balancer or CDN, list it in `trusted_proxies`. If you want its requests served, {_ADD_REPLICAS}",
+        "find the client's address with `loggos fleet logs {owner} --requests`, and set `rate_limit` if it is a crawler or a "
+        "flood. If it is your load balancer or CDN, list it in `trusted_proxies`. "
+        f"If you want its requests served, {_ADD_REPLICAS}",
     ),
     BY_LOSSES: LimitTexts(
         "Requests queue inside the replicas of {owner}",

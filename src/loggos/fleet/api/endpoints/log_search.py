@@ -1,4 +1,4 @@
-"""Declares the API endpoints that search and erase the output of tasks.
+"""Declares the API endpoints that search and erase the output of tasks, and that search the proxies' access log.
 
 Each node stores the output of its own tasks, and returns it in *pages* of entries. A `Read` names the next page of one node.
 """
@@ -43,5 +43,14 @@ class ErasedLogs(TypedDict):
     failed: list[int]  # the nodes that still have it
 
 
+class RequestOwners(TypedDict):
+    """The names for which the caller may search requests: applications as "APP.", and services outside of those."""
+
+    names: list[str]
+
+
 FLEET_SEARCH_LOGS: Final = Endpoint("fleet.search_logs", FleetRight.LOGS, SearchLogs, Pages)
+# Searches the access lines of a service or an application. The filter's `task` is the replica that got the request.
+FLEET_SEARCH_REQUESTS: Final = Endpoint("fleet.search_requests", FleetRight.LOGS, SearchLogs, Pages, level=9)
+FLEET_REQUEST_OWNERS: Final = Endpoint("fleet.request_owners", FleetRight.LOGS, Arguments, RequestOwners, level=9)
 FLEET_ERASE_LOGS: Final = Endpoint("fleet.erase_logs", FleetRight.SUBMIT, EraseLogs, ErasedLogs)
