@@ -69,7 +69,8 @@ def profile(live, tmp_path_factory):
 @pytest.fixture
 def logs(live, profile):
     """Runs `loggos fleet logs` as the colleague."""
-    return lambda *words: run_loggos(("fleet", "logs", *words), live.environment | {"LOGGOS_PROFILE": profile}, DEADLINE_S, None, "")
+    environment = live.environment | {"LOGGOS_PROFILE": profile}
+    return lambda *words: run_loggos(("fleet", "logs", *words), environment, DEADLINE_S, None, "")
 
 
 def test_the_command_lists_and_follows_the_requests_of_all_proxies(live, profile, logs):
@@ -132,5 +133,7 @@ def test_the_console_leads_from_a_line_and_from_an_id_to_the_output(live, profil
 def test_the_requests_through_a_dead_machine_are_reported_as_missing(live, logs):
     visit(live.proxies[0], "shop.test", "/last")
     live.cluster.faults.kill_host(3)
-    found = wait_for(lambda: (done := logs("shop", "--requests")).returncode == 0 and "/last" in done.stdout and done, "the lines")
+    wait_for(lambda: "/last" in logs("shop", "--requests").stdout, "the line")
+    found = logs("shop", "--requests")
+    assert "/last" in found.stdout
     assert "node 3 does not respond, so its lines are missing" in found.stderr

@@ -73,7 +73,7 @@ class RequestSearchApi:
         applications = [each.name for each in machine.applications]
         whole = [name for name in applications if may_read(prefix_of(name), *names_under(machine, call, name))]
         services = [each.name for each in machine.workloads if machine.spec_of(each).kind is Kind.SERVICE]
-        further = [name for name in services if name != PROXY and scope_of(name) not in whole and may_read(name)]
+        further = [name for name in services if scope_of(name) not in whole and may_read(name)]
         return {"names": [*map(prefix_of, whole), *further]}
 
     async def _requests(self, call: Call, arguments: SearchLogs) -> Pages:
@@ -118,7 +118,7 @@ class RequestSearchApi:
             raise ApiError(f"this is not a position in the requests of {name}: start the search again") from None
 
     def _own_page(self, name: str, wanted: Filter, read: Read, page: Page, before: _Place) -> Page:
-        """Return what the caller may see of a node's page. It is built anew, so that no further field passes unnoticed."""
+        """Return what the caller may see of a node's page. Only the fields that are named here are copied."""
         if page.failure:
             return Page(failure=page.failure)
         stored = page.entries()
