@@ -182,6 +182,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-compose": lambda: not import_module("tests.deployment.init.test_compose_file").COMPOSE,
     "no-databases": lambda: not import_module("tests.fleet.databases").are_installed(),
     "no-valkey": lambda: not import_module("tests.databases.redis.group").VALKEY,
+    "no-pgbouncer": lambda: not import_module("tests.databases.postgres.pgbouncer").may_unpack_pgbouncer(),
     "no-pg-cron": lambda: not import_module("tests.databases.postgres.test_copies").has_extensions(),
     "no-postgis": lambda: not any(Path("/usr/share/postgresql").glob("*/extension/postgis_topology.control")),
     "one-postgres": lambda: len(import_module("loggos.databases.postgres.instance.programs").installed_versions()) < 2,

@@ -25,6 +25,8 @@ from loggos.databases.agent_parts import database_parts
 from loggos.databases.api.znodes import read_znode
 from loggos.databases.kinds import use_part
 from loggos.databases.postgres.access.authorities import Authorities
+from loggos.databases.postgres.pool.monitor import PoolMonitor
+from loggos.databases.postgres.pool.settings import NodePools
 from loggos.deployment.agent_parts import Collaborators, deployment_parts
 from loggos.deployment.workloads.history import history_parts
 from loggos.deployment.workloads.measure_host import MeasureHost
@@ -168,7 +170,9 @@ class AgentProcess(NodeChild):
         tls = self.security.tls
         keys = tls.secrets.sealing_keys if tls is not None else tuple
         trusted_cas = tls.contexts.client_bundle if tls is not None else None
-        addresses = Addresses(agent, runner, Authorities(agent, keys).of if tls is not None else None)
+        authority_of = Authorities(agent, keys).of if tls is not None else None
+        addresses = Addresses(agent, runner, authority_of, NodePools(agent, keys).settings_of)
+        pools = PoolMonitor(agent, addresses.pools, runner.restart_pool)
         shared = Collaborators(
             host=Host(agent, keys, directory, partial(read_znode, agent), addresses.passthrough_of),
             runner=runner,
@@ -188,7 +192,7 @@ class AgentProcess(NodeChild):
             deployment_parts(shared),  # first, so that the caller's rights are checked before anything else
             self._fleet_parts(shared, addresses, core.monitor),
             database_parts(shared.host, shared.store),
-            history_parts(agent, directory, core.endpoints.collect_traffic, shared.store, history),
+            history_parts(agent, directory, core.endpoints.collect_traffic, shared.store, history, pools),
             capacity_parts(agent, directory, history, core.endpoints, MeasureHost(agent, runner), dns_doubt),
         )
 

@@ -73,7 +73,7 @@ def suspended(processes):
 class Site:
     """A fault is a context manager that takes a machine's number."""
 
-    def __init__(self, stack, root, redirects=False):
+    def __init__(self, stack, root, redirects=False, fleet_file=FLEET_FILE):
         self.redirects = redirects
         self._cgroups = {}  # of each machine's tasks
         self._peers = {}  # the host to which each machine's stable address has last led
@@ -90,9 +90,9 @@ class Site:
         self._urls = {}
         self._ports = {}
         stack.callback(self._is_over.set)
-        self._set_up(stack)
+        self._set_up(stack, fleet_file)
 
-    def _set_up(self, stack):
+    def _set_up(self, stack, fleet_file):
         for machine in self.machines.values():
             machine.variables = {name: value for name, value in machine.variables.items() if not name.startswith(("PIP_", "UV_"))}
             machine.variables |= {"LOGGOS_INSTALLER": "pip", "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(wheels())}
@@ -101,7 +101,7 @@ class Site:
             machine.start(command, until=SERVES)
         first.until("test $(loggos members ls | grep -cE ' (leader|voter) +up') = 3")
         first.until("loggos status")
-        first.path("fleet.toml").write_text(FLEET_FILE)
+        first.path("fleet.toml").write_text(fleet_file)
         first.run("loggos fleet apply --detach")
         for number, machine in self.machines.items():
             self._networks[number] = os.open(f"/proc/{machine.server.pid}/ns/net", os.O_RDONLY)
@@ -395,6 +395,6 @@ class Site:
 
 
 @contextmanager
-def running_site(root):
+def running_site(root, fleet_file=FLEET_FILE):
     with ExitStack() as stack:
-        yield Site(stack, root, may_redirect())
+        yield Site(stack, root, may_redirect(), fleet_file)

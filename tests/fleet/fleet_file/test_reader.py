@@ -47,7 +47,7 @@ def test_every_key_reaches_the_specification() -> None:
     every_spec = (*file.specs, *of_application.specs)
     used_fields = {name for spec in every_spec for name, value in msgspec.structs.asdict(spec).items() if value}
     set_elsewhere = {"code", "image", "image_build", "is_run_as_submitter", "session", "postgres"}
-    set_elsewhere |= {"redis", "database_roles", "used_roles", "drill_query"}  # of databases, in test_keys.py
+    set_elsewhere |= {"redis", "database_roles", "used_roles", "drill_query", "has_pool"}  # of databases, in test_keys.py
     set_elsewhere |= {"withheld"}  # by the cluster, in tests/fleet/outcomes/test_kept_data.py
     set_elsewhere |= {"has_public_wildcard"}  # in test_buckets.py
     set_elsewhere |= {"shared_volumes"}  # in test_shared_volumes.py

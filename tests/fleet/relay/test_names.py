@@ -23,7 +23,7 @@ def test_a_container_keeps_the_name_and_the_stable_port_of_a_service_that_is_rem
 
     env = SimpleNamespace(spawner=SimpleNamespace(spawn=lambda loop, _: loop.close()))
     agent = SimpleNamespace(env=env, machine=tables, config=SimpleNamespace(id=1), section=FleetConfig())
-    addresses = Addresses(agent, SimpleNamespace(relay=relay), None)
+    addresses = Addresses(agent, SimpleNamespace(relay=relay), None, lambda _: None)
     launch = Launch(1, "shop.web", (), 1, 1, 1, 1)
     asyncio.run(addresses.provide(task, web, launch))
     tables.workloads.drop("shop.api")

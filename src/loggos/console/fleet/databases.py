@@ -23,6 +23,8 @@ _PLOTS: Final = (
     Plot("Backlog, in jobs", {"backlog": "{}"}, is_optional=True),
     Plot("Size", {"data_size": "data"}, is_optional=True),
     Plot("Connections", {"connections": "in use", "connections_max": "limit"}, ("connections_max",), is_optional=True),
+    Plot("Pooled connections", {"pool_connections": "in use", "pool_size": "limit"}, ("pool_size",), is_optional=True),
+    Plot("Waiting for the pool", {"pool_waiting": "transactions"}, is_optional=True, is_peak=True),
     Plot("Refusals at the limit", {"refused_connections": "refused"}, is_optional=True, is_peak=True),
     Plot("Waits for locks", {"lock_waiters": "sessions"}, is_optional=True, is_peak=True),
     Plot("Commits", {"commits": "commits"}, is_optional=True),

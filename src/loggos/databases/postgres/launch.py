@@ -24,6 +24,7 @@ from loggos.databases.enforcement import ENFORCE, ENFORCE_S
 from loggos.databases.postgres.access.logins import LOGINS_FILE, Logins
 from loggos.databases.postgres.health.backends import client_name
 from loggos.databases.postgres.instance.generation_record import GENERATION_ZNODE, founded_generation
+from loggos.databases.postgres.pool.variables import pooled_variables
 from loggos.databases.postgres.sessions import complete_session
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.agent.messages import AgentUnreachableError
@@ -223,6 +224,9 @@ class DatabaseStep:
             launch = trusting(launch, credentials.authority())
         variables = names.login_variables(prefix, url, login.password, str(authority), is_only=is_only, user=login.user)
         variables["PGAPPNAME"] = client_name(spec, launch.task)
+        machine = self._agent.machine
+        if machine.spec_of(machine.workloads[name]).has_pool:
+            variables |= pooled_variables(name, spec, launch, url, is_only=is_only)
         files = {**launch.files, authority.name: credentials.authority().encode()}
         return replace(launch, environment={**variables, **launch.environment}, files=files)
 

@@ -29,6 +29,7 @@ from loggos.databases.postgres.instance.configuration import tunable_settings
 from loggos.databases.postgres.instance.instance import Instance
 from loggos.databases.postgres.instance.modules import installed_libraries, library_names, missing_modules, not_preloaded
 from loggos.databases.postgres.instance.programs import DatabaseError, UnavailableError, find_programs, installed_versions, run
+from loggos.databases.postgres.pool.program import find_pgbouncer
 from loggos.fleet.agent.needs import Examination, Lack
 from loggos.fleet.managed.postgres.names import VERSION_ZNODE, namespace_of
 from loggos.fleet.managed.postgres.rules import setting_problem
@@ -79,6 +80,11 @@ def examine_below(root: Path, spec: WorkloadSpec) -> Examination:
     for name in not_preloaded(postgres):
         reason = f'"{name}" works only if PostgreSQL loads it at its start: add it to settings.shared_preload_libraries'
         lacks.append(Lack(reason, "extensions" if name in postgres.extensions else "settings"))
+    try:
+        if spec.has_pool:
+            find_pgbouncer()
+    except DatabaseError as error:
+        lacks.append(Lack(str(error), "pool"))
     try:
         if postgres.settings:
             lacks += [Lack(problem, "settings") for problem in _setting_problems(spec, programs, version)]

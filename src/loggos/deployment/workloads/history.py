@@ -29,6 +29,7 @@ from loggos.node.registrations.state_machine import MEMBERS
 from loggos.operations.problems.messages import QueueCounts, QueueReport
 
 if TYPE_CHECKING:
+    from loggos.databases.postgres.pool.monitor import PoolMonitor
     from loggos.fleet.agent.agent import Agent
     from loggos.operations.code_store import CodeStore
     from loggos.protocols.service_watch import Traffic
@@ -56,6 +57,7 @@ def history_parts(
     traffic: Callable[[], Awaitable[Mapping[str, Traffic]]],
     files: CodeStore,
     history: HistoryApi,
+    pools: PoolMonitor,
 ) -> AgentParts:
     """Build the parts that record and serve the history. `directory` is the agent's own."""
     data = DataMetrics(agent)
@@ -67,7 +69,7 @@ def history_parts(
         directory,
         exported.collect,
         data.latest,
-        lambda sample: parts.of(sample) | databases.values,
+        lambda sample: parts.of(sample) | databases.values | pools.values,
         lambda: databases.backlogs,
     )
 

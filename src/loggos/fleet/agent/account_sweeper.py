@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.agent.launch import account_of
+from loggos.fleet.agent.launch import account_of, pool_account_of
 from loggos.fleet.managed.registry import is_database
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.fleet.runner.settings import APPLICATION_PREFIX
@@ -20,8 +20,9 @@ RETRY_S: Final = 30.0  # while the runner is absent, or still has a task of such
 
 def kept_accounts(tables: FleetTables) -> list[str]:
     """Return the accounts of the applications and databases that exist."""
-    databases = [account_of(spec) for spec in map(tables.spec_of, tables.workloads) if is_database(spec)]
-    return [APPLICATION_PREFIX + name for name in sorted(tables.applications.keys())] + databases
+    databases = list(filter(is_database, map(tables.spec_of, tables.workloads)))
+    pools = [pool_account_of(spec) for spec in databases if spec.has_pool]
+    return [*(APPLICATION_PREFIX + name for name in sorted(tables.applications.keys())), *map(account_of, databases), *pools]
 
 
 async def sweep_accounts(agent: Agent, runner: RunnerClient) -> None:

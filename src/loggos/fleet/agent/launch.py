@@ -55,6 +55,11 @@ def account_of(spec: WorkloadSpec, owner: str = "") -> str:
     return prefix + name
 
 
+def pool_account_of(database: WorkloadSpec) -> str:
+    """Return the runner's account for a database's PgBouncer, which must not be able to read the database's files."""
+    return f"{account_of(database)}.pool"
+
+
 def priority_of(spec: WorkloadSpec) -> Priority:
     """Return a workload's place on a busy machine. A person waits for a session or a release command, and it may hold locks."""
     managed = managed_of(spec)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from loggos.fleet.agent.trusted_proxies import needs_list
 from loggos.fleet.export.dialect import Manifest, label_key, literal, node_label, node_requirement, object_name, workload_name
 from loggos.fleet.export.managed_parts import export_part
+from loggos.fleet.export.postgres import pooled_variables
 from loggos.fleet.fleet_file.values import SHELL
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.runner.arguments import expand
@@ -199,6 +200,8 @@ def _addresses(spec: WorkloadSpec, used: Sequence[WorkloadSpec]) -> list[Manifes
             host, port = export_part(managed_of(each)).address(each)
             ports = {"": port}
         values = address_variables(variable_prefix(spec, each.name), host, ports)
+        if each.has_pool:
+            values |= pooled_variables(variable_prefix(spec, each.name), each, spec, is_only=kinds.count(managed_of(each)) == 1)
         variables += [{"name": name, "value": value} for name, value in values.items()]
     return variables
 

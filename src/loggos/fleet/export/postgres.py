@@ -13,11 +13,16 @@ from collections.abc import Iterator
 from typing import Final
 
 from loggos.fleet.export.dialect import Manifest, workload_name
+from loggos.fleet.managed.postgres.names import pooled_url_variables
 from loggos.fleet.managed.postgres.role_rules import DEFAULT_PRIVILEGES, GROUPS, READS, WRITES
-from loggos.fleet.specs.uses import REFERENCE
+from loggos.fleet.managed.postgres.rules import pool_size
+from loggos.fleet.managed.postgres.service import POSTGRES, uses_pool
+from loggos.fleet.runner.pool_settings import CLIENTS_MAX, PREPARED_MAX
+from loggos.fleet.specs.uses import REFERENCE, pooled_address_variables
 from loggos.fleet.specs.workloads import WorkloadSpec
 
 POSTGRES_PORT: Final = 5432
+_API_VERSION: Final = "postgresql.cnpg.io/v1"
 # This maps the suffix of each of a client's variables to its key in the operator's Secret.
 _SECRET_KEYS: Final = {"URL": "uri", "USER": "username", "PASSWORD": "password", "NAME": "dbname"}
 
@@ -44,7 +49,27 @@ def manifests(spec: WorkloadSpec) -> list[Manifest]:
         "managed": {"roles": roles} if roles else None,
         "bootstrap": {"initdb": {"postInitApplicationSQL": extensions + groups}},
     }
-    return [{"apiVersion": "postgresql.cnpg.io/v1", "kind": "Cluster", "metadata": {"name": workload_name(spec)}, "spec": body}]
+    cluster = {"apiVersion": _API_VERSION, "kind": "Cluster", "metadata": {"name": workload_name(spec)}, "spec": body}
+    return [cluster, _pooler(spec)] if spec.has_pool else [cluster]
+
+
+def _pooler(spec: WorkloadSpec) -> Manifest:
+    """Return the operator's PgBouncer for a database, whose Service has the same name."""
+    size = pool_size(POSTGRES.connections_max(spec), spec.count, users=1)
+    parameters = {"default_pool_size": size, "max_client_conn": CLIENTS_MAX, "max_prepared_statements": PREPARED_MAX}
+    pgbouncer = {"poolMode": "transaction", "parameters": {name: str(value) for name, value in parameters.items()}}
+    body = {"cluster": {"name": workload_name(spec)}, "instances": spec.count, "type": "rw", "pgbouncer": pgbouncer}
+    return {"apiVersion": _API_VERSION, "kind": "Pooler", "metadata": {"name": f"{workload_name(spec)}-pooler"}, "spec": body}
+
+
+def pooled_variables(prefix: str, spec: WorkloadSpec, client: WorkloadSpec, *, is_only: bool) -> dict[str, str]:
+    """Return the variables with a database's pooled address. They refer to those of `login_references`."""
+    host = f"{workload_name(spec)}-pooler" if uses_pool(client, spec.name) else address(spec)[0]
+    variables = pooled_address_variables(prefix, host, POSTGRES_PORT)
+    if spec.name in dict(client.used_roles):
+        return variables
+    url = f"postgresql://$({prefix}_USER):$({prefix}_PASSWORD)@{host}:{POSTGRES_PORT}/$({prefix}_NAME)"
+    return variables | pooled_url_variables(prefix, url, is_only=is_only)
 
 
 def _role(spec: WorkloadSpec, name: str, access: str) -> Manifest:
@@ -85,5 +110,7 @@ def client_differences(prefix: str, client: WorkloadSpec) -> Iterator[tuple[str,
     referenced = {name for _, value in client.environment for name in REFERENCE.findall(value)}
     if (name := f"{prefix}_TLS_MODE") in referenced:
         yield "env", f"{name} is not set: write verify-full in its place"
+    if (name := f"{prefix}_POOLED_PORT") in referenced:
+        yield "env", f"{name} belongs to another host than {prefix}_HOST: use {prefix}_POOLED_ADDRESS"
     if (name := f"{prefix}_CA_FILE") in referenced:
         yield "env", f"{name} is not set: mount ca.crt from the Secret that CloudNativePG names CLUSTER-ca, and use its path"

@@ -36,6 +36,13 @@ DATABASE_METRICS: Final = {
     "lock_waiters": "sessions",
     "refused_connections": "1/s",
 }
+# Of a database's pools. Each node records its own PgBouncer, and the sum is the database's.
+POOL_METRICS: Final = {
+    "pool_clients": "connections",
+    "pool_connections": "connections",  # to the database, which serve a transaction
+    "pool_size": "connections",
+    "pool_waiting": "transactions",
+}
 # Of a machine. A stall is the share of the time in which some work waited; that of the CPU includes the steal time.
 PRESSURE_METRICS: Final = {
     "cpu_stall": "ratio",
@@ -95,6 +102,7 @@ UNITS: Final[dict[Scope, dict[str, str]]] = {
         "oom_kills": "1/min",
         "dropped_lines": "1/s",  # of its tasks' output; a step without any has no point
         **DATABASE_METRICS,
+        **POOL_METRICS,
         **BACKLOG_METRICS,
         REPLICA_CONNECTIONS: "connections",
     },

@@ -63,7 +63,7 @@ class Relay:
     def _apply(self, message: Message, listeners: dict[str, socket.socket]) -> None:
         name = message["service"]
         service = self._services.pop(name, None) or Service(name, self._tasks)
-        grant = partial(self._grant, name) if message.get("direct") else None
+        grant = partial(self._grant, service) if message.get("direct") or message.get("pooled") else None
         service.update(msgspec.convert(message["targets"], list[Target]), grant)
         for listener in self._listeners.pop(name, ()):  # the runner keeps them open, with their backlog
             self._loop.remove_reader(listener.fileno())
@@ -75,8 +75,9 @@ class Relay:
             listener.setblocking(False)
             self._listen(listener, service, port)
 
-    def _grant(self, service: str, task: int, lease_s: float) -> None:
-        self._leases[service] = {"service": service, "task": task, "until_ms": kernel.now_ms() + int(lease_s * 1000)}
+    def _grant(self, service: Service, task: int, lease_s: float) -> None:
+        lease = {"service": service.name, "task": task, "until_ms": kernel.now_ms() + int(lease_s * 1000)}
+        self._leases[service.name] = {**lease, "is_holding": service.is_holding}
         self._has_leases.set()
 
     async def _send_leases(self, runner: socket.socket) -> None:

@@ -24,9 +24,10 @@ from loggos.fleet.managed.registry import DATABASES, managed_of
 from loggos.fleet.relay.names import service_names
 from loggos.fleet.relay.targets import Rank, Target, encrypting_port
 from loggos.fleet.runner.interface import Launch, RunnerUnavailableError
+from loggos.fleet.runner.pool_settings import POOL_PORT, PoolSettings
 from loggos.fleet.runner.protocol import Message
 from loggos.fleet.runner.settings import LOOPBACK
-from loggos.fleet.specs.uses import address_variables, has_relay_tls, sets_up_tls, variable_prefix
+from loggos.fleet.specs.uses import address_variables, has_relay_tls, pooled_address_variables, sets_up_tls, variable_prefix
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.table_rows import Task, TaskState
 
@@ -44,6 +45,7 @@ _ENCRYPTING_NAMES: Final = frozenset(encrypting_port(each.table) for each in DAT
 
 Ports = dict[str, dict[str, int]]  # the relay's loopback ports, by service and the port's name
 AuthorityOf = Callable[[str], str]  # returns the CA of a database on a secured cluster
+PoolOf = Callable[[WorkloadSpec], PoolSettings | None]  # returns the settings of a database's pool, if the node needs one
 
 
 class _Wanted(NamedTuple):
@@ -102,6 +104,7 @@ def relayed_services(
         # Port 0 lets the runner choose. Former ports are kept, because a launch prepared before a restart of the runner names
         # them.
         ports = dict.fromkeys(("", *named), 0) | former.get(name, {})
+        ports.pop(POOL_PORT, None)  # which the relay does not serve
         services[name] = {"ports": ports, "targets": msgspec.to_builtins(list(targets_of(tables, name, authority)))}
         # Clients of such a database may bypass the relay, at the cost of frequent checks of the primary. That pays off only if a
         # task here uses the database, and not if the database merely tests its own address.
@@ -137,11 +140,13 @@ def _rank(tables: FleetTables, task: Task) -> Rank:
 class Addresses:
     """Keeps one node's relay up to date through its runner. `authority_of` is None without security."""
 
-    def __init__(self, agent: Agent, runner: RunnerClient, authority_of: AuthorityOf | None) -> None:
+    def __init__(self, agent: Agent, runner: RunnerClient, authority_of: AuthorityOf | None, pool_of: PoolOf) -> None:
         self._agent = agent
         self._runner = runner
         self._authority_of = authority_of
+        self._pool_of = pool_of
         self._ports: Ports = {}
+        self._pools: dict[str, PoolSettings] = {}
         self._names: dict[int, Message] = {}  # that each container was given, by task
         self._sent: _Wanted | None = None  # what the runner has, or None if that is unknown
         self._in_order = asyncio.Lock()
@@ -162,10 +167,16 @@ class Addresses:
                 raise LaunchError("it has ended before it started")
             if used in spec.uses:
                 variables |= address_variables(variable_prefix(spec, used), LOOPBACK, self._ports_for(used, encrypted))
+                if used in self._pools and task.id in self._pools[used]["clients"]:
+                    variables |= pooled_address_variables(variable_prefix(spec, used), LOOPBACK, self._ports[used][POOL_PORT])
             else:
                 # A database gets the port at which its own clients reach it.
                 variables["LOGGOS_STABLE_PORT"] = str(self._ports[used][""])
         return replace(launch, environment={**variables, **launch.environment})
+
+    def pools(self) -> dict[str, PoolSettings]:
+        """Return the settings of the pools that the runner has accepted, by database."""
+        return self._pools
 
     def passthrough_of(self, address: str) -> str:
         """If `address` is a database's encrypting port, return the address of its plain port. Otherwise return `address`."""
@@ -187,7 +198,7 @@ class Addresses:
         If the relay adds TLS, that port is the main one.
         """
         served = self._ports[used]
-        ports = {name: port for name, port in served.items() if name not in _ENCRYPTING_NAMES}
+        ports = {name: port for name, port in served.items() if name not in (*_ENCRYPTING_NAMES, POOL_PORT)}
         if encrypted.get(used) in served:
             ports[""] = served[encrypted[used]]
         return ports
@@ -221,6 +232,11 @@ class Addresses:
             wanted = self._wanted()
             self._sent = None  # if the call fails, the runner may have either state
             self._ports = await self._runner.relay(*wanted)
+            self._pools = {
+                name: service["pool"] | {"port": self._ports[name][POOL_PORT]}
+                for name, service in wanted.services.items()
+                if "pool" in service and POOL_PORT in self._ports[name]  # A runner of an earlier release ignores it.
+            }
             self._names = wanted.names
             self._sent = wanted
 
@@ -231,7 +247,13 @@ class Addresses:
         names = {task: self._names.get(task, {}) | self._names_for(spec) for task, spec in specs.items() if spec.image}
         named = (service for own in names.values() for service, _ in own.values())
         section = self._agent.section
-        return _Wanted(relayed_services(machine, list(specs.values()), self._ports, section, self._authority_of, named), names)
+        services = relayed_services(machine, list(specs.values()), self._ports, section, self._authority_of, named)
+        for name, service in services.items():
+            row = machine.workloads.get(name)
+            pool = self._pool_of(machine.spec_of(row)) if row and machine.spec_of(row).has_pool else None
+            if pool is not None:
+                service["pool"] = pool | {"port": self._ports.get(name, {}).get(POOL_PORT, 0)}
+        return _Wanted(services, names)
 
     def _names_for(self, spec: WorkloadSpec) -> Message:
         """Return the host names of a workload's containers, each with its service and the name of the relay's port for that."""

@@ -166,7 +166,7 @@ class Service:
         reset_on_close(client)
 
     def _candidates(self, port: str) -> list[_Replica]:
-        if self._is_holding():
+        if self.is_holding:
             return []
         unchecked = (each for each in self._replicas.values() if not each.target.primary and each.target.rank < Rank.UNFIT)
         fit = (each for each in ([self._primary] if self._primary else unchecked) if port in each.target.ports)
@@ -243,8 +243,9 @@ class Service:
         for replica in self._replicas.values():
             replica.ask_for_check()
 
-    def _is_holding(self) -> bool:
-        """Return whether new connections wait because the primary is about to stop."""
+    @property
+    def is_holding(self) -> bool:
+        """Whether new connections wait because the primary is about to stop."""
         since_s = self._primary.stopping_since_s if self._primary else None
         return since_s is not None and monotonic() - since_s < self._stop_hold_s
 

@@ -73,6 +73,17 @@ KINDS: Final = {
         unit="connections",
         share_max=1,
     ),
+    # On average, at least one transaction waits for a connection of a database's pool.
+    "pool": Kind(
+        "service",
+        wait="pool_waiting",
+        wait_min=1,
+        use=("pool_connections",),
+        limit="pool_size",
+        unit="connections",
+        lasting_s=60,
+        problem="database_pool",
+    ),
     # The busiest replica is throttled by its own CPU limit for half of the time.
     "cpu_limit": Kind("service", wait="throttled", wait_min=0.5, use=("replica_cpu",), unit="cores", needs_replicas=True),
     # On average, at least one request waits in the reverse proxies for a free replica.

@@ -59,6 +59,12 @@ _TEXTS: Final = {
         "refused connections: {wait:,.1f} per second",
         "`loggos db show {owner}` names what holds them. Further replicas would need more of them",
     ),
+    "pool": _Texts(
+        "Transactions wait for the pool of {owner}",
+        "transactions that wait: {wait:,.0f}",
+        "shorten the transactions, of which `loggos db show {owner}` lists the slowest statements. If the database has CPU and "
+        "memory to spare, raise its `settings.max_connections`, half of which the pool gets. Further replicas do not help",
+    ),
     "cpu_limit": _Texts(
         "Service {owner} is throttled by its `cpu_limit`",
         "its busiest replica reached the limit {wait:.0%} of the time",

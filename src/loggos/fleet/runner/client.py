@@ -166,6 +166,10 @@ class RunnerClient:
         """
         return dict(await self._call("relay", services=services, names=names or {}, **self._present_policy()))
 
+    async def restart_pool(self, database: str) -> None:
+        """Replace the PgBouncer of a database, which closes all of its connections."""
+        await self._call("restart_pool", database=database)
+
     async def isolate(self) -> None:
         """Have the runner enforce `policy`, if it can. Its status says whether it does."""
         await self._call_if_known("isolate", **self._present_policy())

@@ -62,6 +62,11 @@ class Layout:
         return self.root / "tasks"
 
     @property
+    def pools(self) -> Path:
+        """One directory for each PgBouncer that runs."""
+        return self.root / "pools"
+
+    @property
     def set_aside(self) -> Path:
         """The directories of ended replicas that had data outside their volumes."""
         return self.root / "set-aside"

@@ -2,8 +2,8 @@
 
 The runner owns the listeners. So a port stays the same for as long as any task knows it, and connections wait in its backlog
 while the relay restarts. Each message to the relay is a line with a `service`, its `targets`, and the names of its `ports`,
-whose listeners are attached. If the service is `direct`, the relay sends leases back: the `service`, the primary's `task` or 0,
-and `until_ms`.
+whose listeners are attached. If the service is `direct` or `pooled`, the relay sends leases back: the `service`, the primary's
+`task` or 0, `until_ms`, and whether it `is_holding` new connections for a planned stop.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from loggos.base.niceness import weigh_session
 from loggos.fleet.runner import kernel, privileges
 from loggos.fleet.runner.accounts import Account, Accounts
 from loggos.fleet.runner.direct.routes import Routes
-from loggos.fleet.runner.isolation.enforcer import Enforcer
 from loggos.fleet.runner.kernel import now_ms
+from loggos.fleet.runner.listeners import Listeners, warn
 from loggos.fleet.runner.names import map_aliases
-from loggos.fleet.runner.ports import PortPool
+from loggos.fleet.runner.pool_settings import POOL_PORT
+from loggos.fleet.runner.pools import Pools
 from loggos.fleet.runner.protocol import Message, encode, take_messages
-from loggos.fleet.runner.settings import LOOPBACK, RELAY_ACCOUNT
+from loggos.fleet.runner.settings import RELAY_ACCOUNT
 
-BACKLOG: Final = 1_024
 RESTART_MS: Final = 1_000  # the least time between two starts
 SEND_AGAIN_MS: Final = 50
 LEASE_BYTES_MAX: Final = 4_096  # of one line from the relay
@@ -41,16 +41,16 @@ class RelayProcess:
 
     def __init__(
         self,
-        ports: PortPool,
+        listeners: Listeners,
         accounts: Accounts | None,
         hang_ms: int,
         tasks_cgroup: Path | None,
-        isolation: Enforcer,
+        pools: Pools,
         selector: selectors.BaseSelector,
     ) -> None:
         self.pid = 0  # until it has been waited for
         self.due_ms = 0
-        self._ports = ports
+        self._ports = listeners
         self._accounts = accounts
         self._hang_ms = hang_ms
         self._listeners: dict[str, dict[str, socket.socket]] = {}  # by service and the port's name
@@ -62,19 +62,21 @@ class RelayProcess:
         self._received = bytearray()
         if tasks_cgroup is not None:
             map_aliases(tasks_cgroup)
-        self._routes = Routes(tasks_cgroup, _warn)
-        self._isolation = isolation
+        self._routes = Routes(tasks_cgroup, warn)
+        self._pools = pools
+        self._pooled: set[str] = set()
 
     def update(self, services: Mapping[str, Message]) -> dict[str, dict[str, int]]:
-        """Serve exactly these services, and return their ports. Each has `targets`, and the `ports` that it prefers, or 0s."""
+        """Serve exactly these services, and return their ports.
+
+        Each has `targets`, the `ports` that it prefers or 0s, and perhaps the settings of a `pool`.
+        """
         self.due_ms = now_ms()
         for name in self._listeners.keys() - services.keys():
             self._unsent.add(name)
             self._targets.pop(name, None)
             for listener in self._listeners.pop(name).values():
-                _, number = listener.getsockname()
-                listener.close()
-                self._release(number)
+                self._ports.close(listener)
         for name, service in services.items():
             listeners = self._listeners.setdefault(name, {})
             missing = service["ports"].keys() - listeners.keys()
@@ -82,11 +84,17 @@ class RelayProcess:
                 self._targets[name] = service["targets"]
                 self._unsent.add(name)
             for port in missing:
-                listeners[port] = self._listen(name, int(service["ports"][port]))
+                listeners[port] = self._ports.open(name, int(service["ports"][port]))
         ports = {name: {port: each.getsockname()[1] for port, each in own.items()} for name, own in self._listeners.items()}
         were_direct = self._routes.services
         self._routes.allow({name: (ports[name][""], each["targets"]) for name, each in services.items() if each.get("direct")})
         self._unsent |= were_direct ^ self._routes.services
+        wanted = {name: each["pool"] for name, each in services.items() if "pool" in each}
+        pool_ports = self._pools.update(wanted, {name: own[""] for name, own in ports.items()})
+        self._unsent |= self._pooled ^ pool_ports.keys()
+        self._pooled = set(pool_ports)
+        for name, port in pool_ports.items():
+            ports[name][POOL_PORT] = port
         return ports
 
     def advance(self) -> None:
@@ -102,7 +110,7 @@ class RelayProcess:
             try:
                 self._start()
             except OSError as error:
-                _warn(f"cannot start the relay: {error}")
+                warn(f"cannot start the relay: {error}")
         if not self.pid:
             self.due_ms = self._start_at_ms if self._listeners else 0
             return
@@ -113,7 +121,7 @@ class RelayProcess:
     def on_exit(self) -> None:
         """Record that the relay has been waited for."""
         if self._listeners:
-            _warn("the relay has died or hung, and is started again")
+            warn("the relay has died or hung, and is started again")
         self.pid = 0
         self.due_ms = now_ms()
         self._stop_receiving()
@@ -128,10 +136,12 @@ class RelayProcess:
             self._received += data
             for lease in take_messages(self._received):
                 self._routes.lease(lease["service"], int(lease["task"]), int(lease["until_ms"]))
+                # This follows the end of the lease, so that the pool's next connections wait in the relay.
+                self._pools.set_draining(lease["service"], bool(lease.get("is_holding")))
         except ConnectionResetError:  # it has died with unread messages
             data = b""
         except (OSError, ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
-            _warn(f"cannot read the relay's leases: {error}")
+            warn(f"cannot read the relay's leases: {error}")
             data = b""
         if not data or len(self._received) > LEASE_BYTES_MAX:
             os.kill(self.pid, signal.SIGKILL)
@@ -144,22 +154,8 @@ class RelayProcess:
             self._selector.unregister(self._control)
         self._received.clear()
         self._routes.withdraw_all()  # nothing checks their primaries
-
-    def _listen(self, service: str, preferred: int) -> socket.socket:
-        try:
-            port = self._ports.reserve(preferred)
-        except OSError:
-            port = self._ports.reserve(0)
-        try:
-            self._isolation.add_ports([port], service)
-            return socket.create_server((LOOPBACK, port), backlog=BACKLOG)
-        except OSError:
-            self._release(port)
-            raise
-
-    def _release(self, port: int) -> None:
-        self._isolation.remove_ports([port])
-        self._ports.release(port)
+        for name in self._pooled:
+            self._pools.set_draining(name, False)
 
     def _send(self) -> bool:
         """Send as much as the socket takes, and return whether that was everything."""
@@ -171,7 +167,7 @@ class RelayProcess:
                 name = next(iter(self._unsent))
                 listeners = self._listeners.get(name, {})
                 state = {"service": name, "ports": list(listeners), "targets": self._targets.get(name, ())}
-                line = encode({**state, "direct": name in self._routes.services})
+                line = encode({**state, "direct": name in self._routes.services, "pooled": name in self._pooled})
                 sent = socket.send_fds(self._control, [line], [each.fileno() for each in listeners.values()]) if listeners else 0
                 self._rest = line[sent:]
                 self._unsent.remove(name)
@@ -212,11 +208,6 @@ class RelayProcess:
             command = [sys.executable, "-P", "-m", "loggos.fleet.relay"]
             os.execve(sys.executable, command, {**os.environ, **self._heartbeats.variables})
         except OSError as error:
-            _warn(f"cannot start the relay: {error}")
+            warn(f"cannot start the relay: {error}")
         finally:
             os._exit(1)
-
-
-def _warn(text: str) -> None:
-    with suppress(OSError):
-        os.write(2, f"loggos: {text}\n".encode())

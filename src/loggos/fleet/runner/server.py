@@ -179,6 +179,7 @@ class Server:
                 self._supervisor.collect()
             self._supervisor.check_shims()
             self._supervisor.relay.advance()
+            self._supervisor.pools.advance()
             self._advance_logs()
             if self._polled_owner and not is_alive(self._polled_owner):
                 self._shutdown.hurry(ABANDONED_MS)
@@ -213,10 +214,8 @@ class Server:
             delays_ms.append(KILL_AGAIN_MS)
         if not self._supervisor.is_idle:
             delays_ms.append(self._supervisor.check_at_ms - now_ms())
-        if self._supervisor.relay.due_ms:
-            delays_ms.append(self._supervisor.relay.due_ms - now_ms())
-        if self._logs.store.due_ms:
-            delays_ms.append(self._logs.store.due_ms - now_ms())
+        parts = (self._supervisor.relay, self._supervisor.pools, self._logs.store)
+        delays_ms += [part.due_ms - now_ms() for part in parts if part.due_ms]
         if self._polled_owner:
             delays_ms.append(OWNER_POLL_MS)
         return max(min(delays_ms), 0) / 1000 if delays_ms else None
@@ -325,7 +324,7 @@ class Server:
                 result = self._handle_written(request)
             case "container_support":
                 result = asdict(self._supervisor.container_support())
-            case "relay" | "isolate" | "refusals":
+            case "relay" | "restart_pool" | "isolate" | "refusals":
                 result = self._handle_network(request)
             case "features":
                 result = FEATURES
@@ -351,6 +350,8 @@ class Server:
                 ports = self._supervisor.relay.update(request["services"])
                 self._supervisor.hosts.update(request.get("names", {}), ports)
                 return ports
+            case "restart_pool":
+                self._supervisor.pools.restart(str(request["database"]))
             case "refusals":
                 return [asdict(each) for each in self._supervisor.isolation.refusals()]
         return None

@@ -37,10 +37,12 @@ from loggos.fleet.runner.isolation.policy import Policy
 from loggos.fleet.runner.kernel import IS_LINUX, close_descriptors, fork_with_signals_blocked, now_ms
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.limits import measure, measure_pressure
+from loggos.fleet.runner.listeners import Listeners
 from loggos.fleet.runner.log_calls import LogCalls
 from loggos.fleet.runner.log_store import LogStore
 from loggos.fleet.runner.names import HostsFiles
 from loggos.fleet.runner.pausing import resume_tasks
+from loggos.fleet.runner.pools import Pools
 from loggos.fleet.runner.ports import PortPool
 from loggos.fleet.runner.processes import Process, descendants, read_process, reap, send_signal
 from loggos.fleet.runner.protocol import (
@@ -132,9 +134,11 @@ class Supervisor:
         self.hosts = HostsFiles(layout)
         tasks_cgroup = unified.path if unified else None
         self.isolation = Enforcer(tasks_cgroup, settings.ports, selector, has_accounts=self._accounts is not None)
-        self.relay = RelayProcess(self._ports, self._accounts, settings.hang_ms, tasks_cgroup, self.isolation, selector)
         self._tasks: dict[int, _Task] = {}
         self._live: dict[int, _Task] = {}  # those that have not ended
+        listeners = Listeners(self._ports, self.isolation)
+        self.pools = Pools(layout, listeners, self._accounts, unified, self._live)
+        self.relay = RelayProcess(listeners, self._accounts, settings.hang_ms, tasks_cgroup, self.pools, selector)
         self._forgotten: deque[Usage] = deque(maxlen=FORGOTTEN_MAX)
         self.version = time.time_ns() // 1000
         self.is_stopping = False
@@ -334,7 +338,7 @@ class Supervisor:
         """Remove the accounts of all other applications. Return False if one stays, because it has a task. Raises OSError."""
         if self._accounts is None:
             return True
-        in_use = {task.account.cache.name for task in self._live.values() if task.account}
+        in_use = {task.account.cache.name for task in self._live.values() if task.account} | self.pools.accounts
         for name in self._accounts.unwanted({*kept, *in_use}):
             self._accounts.remove(name)
         return not self._accounts.unwanted(kept)
@@ -396,6 +400,7 @@ class Supervisor:
         self.log_calls.readers.difference_update(codes)
         if self.relay.pid in codes:
             self.relay.on_exit()
+        self.pools.on_exits(codes)
         for task in list(self._live.values()):
             if task.shim in codes:
                 task.shim = 0
@@ -406,7 +411,7 @@ class Supervisor:
                     self._publish_end(task, task.final)
         if not self.is_clearing:
             return
-        children = {self.relay.pid, *self.log_calls.readers, *(task.shim for task in self._live.values())}
+        children = {self.relay.pid, *self.pools.pids, *self.log_calls.readers, *(task.shim for task in self._live.values())}
         orphans = descendants(os.getpid(), excluded=children)
         for process in orphans:
             send_signal(process, signal.SIGKILL)

@@ -26,3 +26,4 @@ PUBLIC_WILDCARD_LEVEL: Final = 9  # the record that a public prefix was written 
 ISOLATION_LEVEL: Final = 9  # a node's record of its addresses, and of whether it closes applications to each other
 SHARED_VOLUME_LEVEL: Final = 9  # a volume that other workloads mount, and one that is mounted read-only
 IMAGE_BUILD_LEVEL: Final = 9  # images from Dockerfiles, how a container starts, and the files of a build on the host
+POOL_LEVEL: Final = 9  # a database's pooled address

@@ -34,6 +34,11 @@ def address_variables(prefix: str, host: str, ports: Mapping[str, int]) -> dict[
     return {f"{prefix}_HOST": host, f"{prefix}_PORT": str(ports[""]), f"{prefix}_ADDRESS": f"{host}:{ports['']}", **named}
 
 
+def pooled_address_variables(prefix: str, host: str, port: int) -> dict[str, str]:
+    """Return the variables with the pooled address of a used database. Its host is that of the direct address."""
+    return {f"{prefix}_POOLED_PORT": str(port), f"{prefix}_POOLED_ADDRESS": f"{host}:{port}"}
+
+
 def has_relay_tls(spec: WorkloadSpec) -> bool:
     """Return whether a workload's tasks get the encrypting ports and the CAs for Node.js. A session on a database always does."""
     is_on_database = spec.session is not None and spec.session.workload in spec.uses

@@ -379,6 +379,7 @@ class WorkloadSpec(Record, frozen=True):
     ready_command: tuple[str, ...] = ()  # a check in place of `ready`
     live_command: tuple[str, ...] = ()  # in place of `live`
     shared_volumes: tuple[VolumeSpec, ...] = ()  # that other services own (rules/shared_volumes.py), sorted by name
+    has_pool: bool = False  # the clients of this database also get a pooled address
 
     @property
     def archives(self) -> list[str]:

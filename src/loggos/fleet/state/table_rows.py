@@ -178,7 +178,7 @@ class Revision(Record, frozen=True):
             return True
         rescaled = replace(self.spec, count=other.spec.count, autoscale=other.spec.autoscale, surge=other.spec.surge)
         rescaled = replace(rescaled, database_roles=other.spec.database_roles)  # which agents give to running instances
-        rescaled = replace(rescaled, drill_query=other.spec.drill_query)  # which no instance uses
+        rescaled = replace(rescaled, drill_query=other.spec.drill_query, has_pool=other.spec.has_pool)  # which no instance uses
         return rescaled == other.spec and not self.has_failed and (not other.spec.borrows_rights or self.user == other.user)
 
 

@@ -115,6 +115,7 @@ KINDS: Final = {
     "memory_pressure": Kind(SLOW_CHECKS, _WARNING, BLIP_S),
     "io_pressure": Kind(SLOW_CHECKS, _WARNING, REBOOT_S),
     "cpu_pressure": Kind(SLOW_CHECKS, _WARNING, REBOOT_S),
+    "database_pool": Kind(SLOW_CHECKS, _WARNING, REBOOT_S, "workload"),
     "queue_growing": Kind(SLOW_CHECKS, _WARNING, REBOOT_S, "workload"),
     "objective_missed": Kind(SLOW_CHECKS, _CRITICAL, AT_ONCE, "workload"),
     "table_errors": Kind(SLOW_CHECKS, _WARNING, AT_ONCE, "table"),

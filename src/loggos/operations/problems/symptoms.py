@@ -36,6 +36,7 @@ _KINDS_BY_SECTION: Final = {
     "the-database-is-slow-or-has-too-many-connections": (
         "database_locks",
         "database_connections",
+        "database_pool",
         "database_long_transaction",
         "database_wraparound",
         "database_slot",

@@ -21,6 +21,8 @@ NAME_CHARS_MAX: Final = 63  # PostgreSQL cuts a longer application_name
 # complete lists would grow quadratically.
 BLOCKERS_MAX: Final = 20
 QUERY_CHARS_MAX: Final = 1_000
+# This is the application_name of a pooled client that sends none. After a workload's name, it is that of its pooled clients.
+POOLED: Final = "pooled"
 _EXEC: Final = "exec on "
 _TASK: Final = re.compile(r"([a-z0-9][a-z0-9_.-]*) task [0-9]+")
 PREPARED: Final = 0  # the process id that PostgreSQL gives for any prepared transaction
@@ -69,6 +71,16 @@ def client_name(spec: WorkloadSpec, task: int) -> str:
     return name[:NAME_CHARS_MAX]
 
 
+def pooled_name(spec: WorkloadSpec) -> str:
+    """Return the application_name of a workload's pooled clients. All its tasks share it, or the pool would keep changing it."""
+    return f"{spec.acts_as[: NAME_CHARS_MAX - len(POOLED) - 1]} {POOLED}"
+
+
+def is_pooled_name(name: str) -> bool:
+    """Return whether an application_name is that of a pool's connection."""
+    return name.rpartition(" ")[2] == POOLED
+
+
 def workload_of(name: str) -> str:
     """Return the workload whose task has this application_name, or ""."""
     found = _TASK.fullmatch(name)
@@ -77,7 +89,7 @@ def workload_of(name: str) -> str:
 
 def is_known_name(name: str) -> bool:
     """Return whether Loggos has chosen an application_name."""
-    return bool(workload_of(name)) or name.startswith(_EXEC) or name == PROBE
+    return bool(workload_of(name)) or name.startswith(_EXEC) or name == PROBE or is_pooled_name(name)
 
 
 def harmless(text: str) -> str:

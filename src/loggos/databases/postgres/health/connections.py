@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from loggos.databases.postgres.health.backends import Backend, admin_command, harmless, is_known_name, workload_of
+from loggos.databases.postgres.health.backends import Backend, admin_command, harmless, is_known_name, is_pooled_name, workload_of
 from loggos.fleet.managed.postgres.names import KEEPER, SUPERUSER
 from loggos.fleet.managed.views import ServiceConnections
 
@@ -78,7 +78,10 @@ def holders_sentence(holders: Sequence[Holder]) -> str:
 
 def freeing_remedy(database: str, holders: Sequence[Holder]) -> str:
     """Return how to close the connections of the largest holder, and how to keep them from running out again."""
-    prevention = "Shrink the applications' pools, run fewer replicas, or raise `settings.max_connections`"
+    pooling = "Set `pool = true` for the database, and have the applications connect to $DATABASE_POOLED_URL"
+    if any(is_pooled_name(holder.name) for holder in holders):
+        pooling = "Have more of the applications connect to $DATABASE_POOLED_URL"
+    prevention = f"{pooling}. Or shrink their own pools, run fewer replicas, or raise `settings.max_connections`"
     if not holders:
         return prevention
     largest = holders[0]
@@ -103,18 +106,22 @@ def service_connections(holders: Sequence[Holder], replicas: Mapping[str, int]) 
     Each result has the service's total, and the most connections that one of its replicas has.
 
     Some drivers send no application_name, and some programs send their own, so their connections lead to no workload. Those
-    connections are divided evenly among the replicas of the services that have no named connection.
+    connections are divided evenly among the replicas of the services that have no named connection. The connections of a
+    pool belong to no service, since further replicas do not add to them.
     """
     named = {name: [holder for holder in holders if holder.workload == name] for name in replicas}
     foreign = (holder for holder in holders if not holder.workload and not is_known_name(holder.name))
     # SUPERUSER and KEEPER are the users with which Loggos itself signs in, so their connections belong to no service.
     unnamed_connections = sum(holder.count for holder in foreign if holder.user not in (SUPERUSER, KEEPER))
-    sharing_replicas = sum(count for name, count in replicas.items() if not named[name])
+    pooled = {holder.name.partition(" ")[0] for holder in holders if is_pooled_name(holder.name)}
+    sharing_replicas = sum(count for name, count in replicas.items() if not named[name] and name not in pooled)
     services = []
     for name, count in sorted(replicas.items()):
         if named[name]:
             total = sum(holder.count for holder in named[name])
             per_replica = max(holder.of_one_task for holder in named[name])
+        elif name in pooled:
+            total = per_replica = 0
         elif count:
             total = unnamed_connections * count // sharing_replicas
             per_replica = ceil(unnamed_connections / sharing_replicas)

@@ -16,11 +16,12 @@ from loggos.base.errors import InputError
 from loggos.fleet.fleet_file.key import PAIR, Key, key_table
 from loggos.fleet.fleet_file.keys import DATABASE_KEYS, SHARED_KEYS
 from loggos.fleet.fleet_file.section import Section
-from loggos.fleet.fleet_file.values import each, integer, parse_disk, parse_duration, parse_text, shown
+from loggos.fleet.fleet_file.values import each, integer, parse_disk, parse_duration, parse_flag, parse_text, shown
 from loggos.fleet.fleet_file.workload import default_spec, read_database
 from loggos.fleet.managed.postgres.names import API_PORT, VOLUME
 from loggos.fleet.managed.postgres.role_rules import role_problem
 from loggos.fleet.managed.postgres.rules import REPLICAS_MAX, VERSION_MIN, setting_problem
+from loggos.fleet.specs.levels import POOL_LEVEL
 from loggos.fleet.specs.workloads import Pairs, Postgres, VolumeSpec, WorkloadSpec
 
 MEMORY_MIB_MIN: Final = 384  # Patroni and the backup tool Barman need memory too, besides PostgreSQL.
@@ -112,5 +113,6 @@ KEYS: Final = key_table(
     Key("retention", "postgres.retention_days", _parse_days, default=7, shown={"retention": "{} d"}),
     Key("roles", "database_roles", read=_read_roles, shown={"database roles": PAIR}),
     Key("drill_query", "drill_query", parse_text, shown="drill query"),
+    Key("pool", "has_pool", parse_flag, level=POOL_LEVEL, shown={"pool": "PgBouncer, in transaction mode"}),
     *DATABASE_KEYS,
 )

@@ -67,3 +67,11 @@ def login_variables(prefix: str, url: str, password: str, authority: str, *, is_
     if is_only:  # The workload uses no other PostgreSQL database.
         variables["DATABASE_URL"] = url
     return variables
+
+
+def pooled_url_variables(prefix: str, url: str, *, is_only: bool) -> dict[str, str]:
+    """Return the further variables with the URL of a database that has a pool."""
+    variables = {f"{prefix}_POOLED_URL": url}
+    if is_only:
+        variables["DATABASE_POOLED_URL"] = url
+    return variables

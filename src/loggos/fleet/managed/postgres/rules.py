@@ -55,6 +55,14 @@ def client_connections(settings: Mapping[str, str]) -> int:
     return number("max_connections", MAX_CONNECTIONS) - sum(number(name, default) for name, default in _RESERVED.items())
 
 
+def pool_size(connections: int, nodes: int, users: int) -> int:
+    """Return how many of a database's `connections` one node's pool may open for each of its users.
+
+    All pools together get half, and the rest is left for the direct address.
+    """
+    return max(connections // (2 * max(nodes, 1) * max(users, 1)), 1)
+
+
 def version_change_problem(name: str, present: int, wanted: int) -> str:
     """Return why a fleet file cannot name the `wanted` major version for data of the `present` one, or "". 0 stands for any."""
     if not present or wanted in (0, present):

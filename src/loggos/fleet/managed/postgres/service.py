@@ -10,10 +10,12 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.interface import Managed
-from loggos.fleet.managed.postgres.names import archive_bucket, login_variables, namespace_of
+from loggos.fleet.managed.postgres.names import archive_bucket, login_variables, namespace_of, pooled_url_variables
 from loggos.fleet.managed.postgres.role_rules import role_problem
 from loggos.fleet.managed.postgres.rules import RETENTION_DAYS, client_connections, version_change_problem
 from loggos.fleet.managed.postgres.setting_losses import settings_loss
+from loggos.fleet.specs.uses import pooled_address_variables
+from loggos.fleet.specs.workloads import RELEASE, scoped
 
 if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
@@ -67,9 +69,11 @@ class _Postgres(Managed):
         if spec.count == 2:  # Each commit needs a standby, and there would be only one.
             yield f"{spec.name} has 2 replicas, so it stops writing whenever one fails or restarts: use 1 or 3"
 
-    def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
+    def client_variables(self, spec: WorkloadSpec, prefix: str, *, is_only: bool) -> Iterable[str]:
         """Return the names of the variables that a client gets. Only the keys are used, so the values are left empty."""
-        return login_variables(prefix, "", "", "", is_only=is_only)
+        yield from login_variables(prefix, "", "", "", is_only=is_only)
+        if spec.has_pool:
+            yield from pooled_address_variables(prefix, "", 0) | pooled_url_variables(prefix, "", is_only=is_only)
 
     def role_problem(self, name: str, access: str) -> str:
         return role_problem(name, access)
@@ -98,6 +102,15 @@ class _Postgres(Managed):
 
     def connections_max(self, spec: WorkloadSpec) -> int:
         return client_connections(_settings(spec))
+
+
+def uses_pool(client: WorkloadSpec, database: str) -> bool:
+    """Return whether a workload's pooled address leads to the pool, if the database has one, and not straight to the database.
+
+    Migrations need their session for locks and settings, and so do the programs of a session on the database, such as pg_dump.
+    """
+    is_release_command = bool(client.application) and client.name == scoped(client.application, RELEASE)
+    return database in client.uses and not is_release_command and client.acts_as != database
 
 
 def _settings(spec: WorkloadSpec) -> dict[str, str]:

@@ -1,0 +1,43 @@
+"""Completes the variables of a task whose database has a pool. An earlier step of its launch has added the pool's address."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+from urllib.parse import quote, urlsplit
+
+from loggos.databases.postgres.health.backends import pooled_name
+from loggos.databases.postgres.instance.programs import DatabaseError
+from loggos.databases.postgres.pool.program import find_pgbouncer
+from loggos.fleet.agent.launch import LaunchError
+from loggos.fleet.managed.postgres import names
+from loggos.fleet.managed.postgres.service import uses_pool
+from loggos.fleet.runner.settings import LOOPBACK
+from loggos.fleet.specs.uses import REFERENCE, pooled_address_variables, variable_prefix
+
+if TYPE_CHECKING:
+    from loggos.fleet.runner.interface import Launch
+    from loggos.fleet.specs.workloads import WorkloadSpec
+
+
+def pooled_variables(name: str, spec: WorkloadSpec, launch: Launch, url: str, *, is_only: bool) -> dict[str, str]:
+    """Return the further variables of a client whose database has a pool, given its direct `url`. Raises LaunchError."""
+    prefix = variable_prefix(spec, name)
+    if not uses_pool(spec, name):
+        direct = pooled_address_variables(prefix, LOOPBACK, int(launch.environment[f"{prefix}_PORT"]))
+        return direct | names.pooled_url_variables(prefix, url, is_only=is_only)
+    address = launch.environment.get(f"{prefix}_POOLED_ADDRESS")
+    if address is None:
+        try:
+            find_pgbouncer()
+        except DatabaseError as error:
+            raise LaunchError(f"it uses {name}, and {error}") from None
+        advice = "If that lasts, the node's runner is of an earlier release: restart it, as `loggos restart` does"
+        raise LaunchError(f"the pool of {name} does not run yet. {advice}", is_passing=True)
+    login = urlsplit(url).netloc.rpartition("@")[0]
+    # The pool is on the same machine, and has TLS with the database.
+    query = f"sslmode=disable&application_name={quote(pooled_name(spec))}"
+    variables = names.pooled_url_variables(prefix, f"postgresql://{login}@{address}/{names.DATABASE}?{query}", is_only=is_only)
+    referenced = {each for _, value in spec.environment for each in REFERENCE.findall(value)}
+    if not referenced.isdisjoint(pooled_address_variables(prefix, "", 0)):  # It builds a URL of its own.
+        variables["PGAPPNAME"] = pooled_name(spec)
+    return variables
