@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +17,8 @@ from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.host.processes import child_environment, is_running
 from loggos.protocols.api.hello import Greeting
 from loggos.security.profile import load_profile
-from loggos.testing import Cluster, start_cluster
+from loggos.testing import Cluster
+from loggos.testing.cluster import Server, preload
 from tests.cli.forked import run_loggos
 from tests.waiting import wait_for
 
@@ -85,9 +86,11 @@ class RunningFleet:
 
 
 @contextmanager
-def running_fleet(nodes: int, *, secure: bool = False, consensus: str = "paxos") -> Iterator[RunningFleet]:
-    """A cluster of its own, for a test that injects faults with `.cluster.faults`."""
-    with start_cluster(nodes, secure=secure, fleet=True, consensus=consensus) as cluster:
+def running_fleet(nodes: int, *, secure: bool = False, consensus: str = "paxos", **variables: str) -> Iterator[RunningFleet]:
+    """A cluster of its own, for a test that injects faults with `.cluster.faults`. Its nodes get the further `variables`."""
+    with ExitStack() as stack:
+        server = stack.enter_context(closing(Server(**variables))) if variables else preload()
+        cluster = stack.enter_context(Cluster(server, nodes, False, False, secure, True, consensus))
         running = RunningFleet(cluster.nodes, cluster.profile)
         running.cluster = cluster
         with running.api:

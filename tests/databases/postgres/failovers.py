@@ -73,7 +73,7 @@ def suspended(processes):
 class Site:
     """A fault is a context manager that takes a machine's number."""
 
-    def __init__(self, stack, root, redirects=False, fleet_file=FLEET_FILE):
+    def __init__(self, stack, root, redirects=False, fleet_file=FLEET_FILE, programs=""):
         self.redirects = redirects
         self._cgroups = {}  # of each machine's tasks
         self._peers = {}  # the host to which each machine's stable address has last led
@@ -90,12 +90,13 @@ class Site:
         self._urls = {}
         self._ports = {}
         stack.callback(self._is_over.set)
-        self._set_up(stack, fleet_file)
+        self._set_up(stack, fleet_file, programs)
 
-    def _set_up(self, stack, fleet_file):
+    def _set_up(self, stack, fleet_file, programs):
         for machine in self.machines.values():
             machine.variables = {name: value for name, value in machine.variables.items() if not name.startswith(("PIP_", "UV_"))}
             machine.variables |= {"LOGGOS_INSTALLER": "pip", "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(wheels())}
+            machine.variables["PATH"] = ":".join(filter(None, (programs, machine.variables["PATH"])))
         first, *others = self.machines.values()
         for machine, command in zip(others, join_commands(first.start("loggos init", until="loggos members ls")), strict=True):
             machine.start(command, until=SERVES)
@@ -395,6 +396,6 @@ class Site:
 
 
 @contextmanager
-def running_site(root, fleet_file=FLEET_FILE):
+def running_site(root, **options):
     with ExitStack() as stack:
-        yield Site(stack, root, may_redirect(), fleet_file)
+        yield Site(stack, root, may_redirect(), **options)

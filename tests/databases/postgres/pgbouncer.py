@@ -45,9 +45,9 @@ def _unpack(folder):
         path.chmod(0o755)
 
 
-def path_with_pgbouncer():
-    """Return a PATH on which nodes find PgBouncer. It is outside the home directory, because it does not run as root."""
-    return f"{_once(Path(tempfile.gettempdir(), f'loggos-pgbouncer-{os.getuid()}'), _unpack)}:{os.environ['PATH']}"
+def pgbouncer_folder():
+    """Return a folder for the nodes' PATH. It is outside the home directory, because PgBouncer does not run as root."""
+    return _once(Path(tempfile.gettempdir(), f"loggos-pgbouncer-{os.getuid()}"), _unpack)
 
 
 def drivers():

@@ -15,7 +15,7 @@ import pytest
 from loggos.fleet.runner.pool_settings import SETTINGS_FILE
 from tests.databases.postgres.failovers import FLEET_FILE, running_site
 from tests.databases.postgres.kit import SHOP, apply, needs_postgres, query, url_of
-from tests.databases.postgres.pgbouncer import drivers, needs_pgbouncer, path_with_pgbouncer
+from tests.databases.postgres.pgbouncer import drivers, needs_pgbouncer, pgbouncer_folder
 from tests.databases.postgres.test_recovery import explained
 from tests.fleet.running import running_fleet
 from tests.skip_ledger import may_make_networks, may_mount
@@ -30,9 +30,8 @@ RELEASE = """release = '''psql "$DATABASE_POOLED_URL" -c "CREATE TABLE IF NOT EX
 WITH_POOL = SHOP.replace("[defaults]", RELEASE).replace("3600", "3601") + "pool = true\n"
 
 
-@pytest.fixture(autouse=True)
-def with_pgbouncer(monkeypatch):
-    monkeypatch.setenv("PATH", path_with_pgbouncer())
+def fleet_with_pgbouncer(*, secure=False):
+    return explained(running_fleet(1, secure=secure, PATH=f"{pgbouncer_folder()}:{os.environ['PATH']}"))
 
 
 class Clients:
@@ -104,7 +103,7 @@ def is_closed(session):
 @pytest.mark.slow
 @pytest.mark.parametrize("is_secured", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_a_pool_outlasts_releases_restarts_and_rotations(tmp_path, is_secured):
-    with explained(running_fleet(1, secure=is_secured)) as fleet, ExitStack() as stack:
+    with fleet_with_pgbouncer(secure=is_secured) as fleet, ExitStack() as stack:
         apply(fleet, tmp_path, SHOP)
         instance = fleet.ready("shop.db")[0]["pid"]
         assert pgbouncers(fleet) == []
@@ -151,7 +150,7 @@ def test_a_pool_outlasts_releases_restarts_and_rotations(tmp_path, is_secured):
 
 @pytest.mark.full
 def test_waits_are_a_resource_and_a_pool_that_hangs_is_replaced(tmp_path):
-    with explained(running_fleet(1)) as fleet, ExitStack() as stack:
+    with fleet_with_pgbouncer() as fleet, ExitStack() as stack:
         apply(fleet, tmp_path, WITH_POOL + "settings.max_connections = 25")
         url = url_of(fleet, variable=POOLED)
         sessions = [stack.enter_context(psycopg.connect(url)) for _ in range(14)]
@@ -187,7 +186,8 @@ def test_waits_are_a_resource_and_a_pool_that_hangs_is_replaced(tmp_path):
 def test_a_thousand_clients_outlast_switchovers_and_the_primarys_machine(tmp_path):
     if not (may_make_networks() and may_mount()):
         pytest.skip("this user may not create network namespaces")
-    with running_site(tmp_path, FLEET_FILE + "\npool = true") as site, ExitStack() as stack:
+    with_pool = running_site(tmp_path, fleet_file=FLEET_FILE + "\npool = true", programs=str(pgbouncer_folder()))
+    with with_pool as site, ExitStack() as stack:
         site.query(1, "CREATE TABLE pooled (id serial, driver text)")
         clients = Clients(stack, tmp_path)
         processes = {}

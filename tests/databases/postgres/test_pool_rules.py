@@ -52,9 +52,8 @@ def test_the_remedy_for_exhausted_connections_is_the_pool():
         ("", "does not state its version"),
     ],
 )
-def test_an_unsuitable_pgbouncer_is_refused_by_name(tmp_path, monkeypatch, about, reason):
+def test_an_unsuitable_pgbouncer_is_refused_by_name(tmp_path, about, reason):
     (tmp_path / "pgbouncer").write_text(f"#!/bin/sh\necho '{about}'\n")
     (tmp_path / "pgbouncer").chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(DatabaseError, match=reason):
-        find_pgbouncer()
+        find_pgbouncer(str(tmp_path))

@@ -15,10 +15,10 @@ VERSION_MIN: Final = (1, 21)  # the first whose transaction mode supports prepar
 _VERSION_S: Final = 10  # for `pgbouncer --version`, which takes milliseconds
 
 
-def find_pgbouncer() -> str:
-    """Return the path of a suitable PgBouncer. Raises DatabaseError."""
+def find_pgbouncer(path: str | None = None) -> str:
+    """Return the path of a suitable PgBouncer, which is looked for on `path` or $PATH. Raises DatabaseError."""
     # Debian's is in /usr/sbin, which an ordinary user's PATH lacks.
-    program = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/local/sbin:/usr/sbin")
+    program = shutil.which("pgbouncer", path=path) or shutil.which("pgbouncer", path="/usr/local/sbin:/usr/sbin")
     if program is None:
         raise UnavailableError(f"a pool needs PgBouncer, which is not installed: {install_advice('pgbouncer')}")
     if problem := _problem(program, os.stat(program).st_ctime_ns):
