@@ -31,6 +31,7 @@ ARCHIVE_QUIET_S: Final = 3
 FLEET_FILE: Final = """
 [postgres.db]
 replicas = {instances}
+pool = {pool}
 
 [service.client]
 command = ["sleep", "3600"]
@@ -40,6 +41,13 @@ uses = ["db"]
 WORKLOADS: Final = (  # the title, the script, the transactions of each client, and the floor and the goal of stable ÷ direct
     ("TPC-B", "tpcb-like", 800, 0.85, 0.97),
     ("one SELECT by key", "select-only", 6_000, 0.8, 0.95),
+)
+POOL_WORKLOADS: Final = (  # the same for pooled ÷ direct, with pgbench's options
+    ("TPC-B", "--builtin=tpcb-like", 800, 0.7, "0.9×"),
+    ("TPC-B, prepared", "--builtin=tpcb-like --protocol=prepared", 800, 0.7, "0.9×"),
+    ("one SELECT by key", "--builtin=select-only", 6_000, 0.7, "0.9×"),
+    ("TPC-B, a connection each", "--builtin=tpcb-like --connect", 40, 3, ""),
+    ("one SELECT, a connection each", "--builtin=select-only --connect", 40, 3, ""),
 )
 
 
@@ -101,11 +109,34 @@ def _measure(api: FleetClient, share: float, repeats: int, result: report.BenchR
     result.tables.append(report.Table("Transactions per second", columns, rows))
 
 
+def _measure_pool(api: FleetClient, share: float, repeats: int, result: report.BenchReport) -> None:
+    """Compare the pooled URL with $DATABASE_URL, both as a task uses them."""
+    client = psutil.Process(api.send(FLEET_SHOW(name="client"), retry_s=30).tasks[-1].pid)
+    urls = {"direct": client.environ()["DATABASE_URL"], "pooled": client.environ()["DATABASE_POOLED_URL"]}
+    cgroup = own_directories(Path(f"/proc/{client.pid}")).get("")
+    _pgbench(urls["direct"], "--initialize", "--quiet", f"--scale={CLIENTS}")
+    _await_archive(urls["direct"])
+    rows = []
+    for title, words, full_count, floor, goal in POOL_WORKLOADS:
+        options = (*words.split(), f"--client={CLIENTS}", f"--transactions={max(int(full_count * share), 1)}", "--no-vacuum")
+        os.sync()
+        _pgbench(urls["pooled"], *options)  # warms up
+        rates = defaultdict[str, list[float]](list)
+        for way in rounds.in_turns(list(urls), repeats):
+            rates[way] += map(float, re.findall(r"^tps = ([\d.]+)", _pgbench(urls[way], *options, cgroup=cgroup), re.M)[-1:])
+        medians = (f"{median(rates[way]):,.0f}" for way in urls)
+        rows.append((title, *medians, rounds.ratio(rates["pooled"], rates["direct"]), f"{floor:g}×", goal))
+        if median(rates["pooled"]) < floor * median(rates["direct"]):
+            result.problems.append(f"{title} misses its floor of {floor:g}× of the direct address")
+    result.tables.append(report.Table("Transactions per second", ("workload", *urls, "ratio", "floor", "goal"), rows))
+
+
 def main() -> int:
     """Run the command, and return its exit code."""
     formatter = argparse.ArgumentDefaultsHelpFormatter
     parser = argparse.ArgumentParser(prog="python -m bench.postgres", description=__doc__, formatter_class=formatter)
     parser.add_argument("--instances", type=int, choices=(1, 3), default=1, help="of the database, each on its own node")
+    parser.add_argument("--pool", action="store_true", help="measure the pooled address, which needs PgBouncer on the PATH")
     parser.add_argument("--share", type=float, default=1, help="multiplies the transactions of each round")
     parser.add_argument("--repeats", type=int, default=3, help="measured rounds")
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
@@ -114,16 +145,17 @@ def main() -> int:
         parser.error("--repeats must be at least 1, and --share above 0")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the cluster is stopped
     size = "one instance" if given.instances == 1 else "three instances"
-    result = report.BenchReport(f"PostgreSQL: pgbench through the stable address, {size}")
+    result = report.BenchReport(f"PostgreSQL: pgbench through the {'pooled' if given.pool else 'stable'} address, {size}")
     with workspace.directory(None, result) as home, start_cluster(given.instances, secure=True, fleet=True) as cluster:
         hosts = ",".join(node["zookeeper"] for node in cluster.nodes)
-        (home / "fleet.toml").write_text(FLEET_FILE.format(instances=given.instances))
+        (home / "fleet.toml").write_text(FLEET_FILE.format(instances=given.instances, pool=str(given.pool).lower()))
         result.facts["systems"] = f"Loggos {__version__}, secured; {_pgbench('', '--version').strip()}"
         result.facts["method"] = f"{CLIENTS} clients, TLS; medians of {given.repeats} alternating rounds, and their range"
         environment = {**os.environ, "LOGGOS_CLUSTER": hosts, "LOGGOS_PROFILE": cluster.profile}
         run([sys.executable, "-m", "loggos", "fleet", "apply", "--timeout", "300", home], env=environment)
         with FleetClient(hosts, load_profile(cluster.profile)) as api:
-            _measure(api, given.share, given.repeats, result)
+            measure = _measure_pool if given.pool else _measure
+            measure(api, given.share, given.repeats, result)
     return report.conclude(result, given.record, parser.prog)
 
 

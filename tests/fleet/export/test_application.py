@@ -54,6 +54,17 @@ def test_volumes_become_claims_and_a_database_a_cluster(tmp_path):
     assert (cluster["kind"], cluster["metadata"]["name"]) == ("Cluster", "notes-db") and "StatefulSet/notes-db" not in objects
 
 
+def test_a_pool_becomes_a_pooler_that_the_release_command_bypasses(tmp_path):
+    text = '[application]\nname = "a"\nrelease = "migrate"\n[defaults]\nuses = ["db"]\n[service.web]\ncommand = "web"\n'
+    (tmp_path / "fleet.toml").write_text(f"{text}[postgres.db]\npool = true")
+    _, pooler = yaml.safe_load_all(export(read_fleet_file(tmp_path), Path("out")).files[DATABASES_NAME])
+    assert (pooler["kind"], pooler["metadata"]["name"], pooler["spec"]["cluster"]) == ("Pooler", "a-db-pooler", {"name": "a-db"})
+    web = variables_of(objects_of(tmp_path)["Deployment/a-web"])
+    assert web["DATABASE_POOLED_URL"] == "postgresql://$(DB_USER):$(DB_PASSWORD)@a-db-pooler:5432/$(DB_NAME)"
+    files = export(read_fleet_file(tmp_path), Path("out")).files
+    assert "".join(files.values()).count("@a-db-rw:5432/") == 2  # the release command's two names for the URL
+
+
 def test_a_named_port_is_checked_and_reached(tmp_path):
     server = '[service.a]\ncommand = ["a", "$PORT_API"]\nports = ["api"]\nready = "api:/up"'
     (tmp_path / "fleet.toml").write_text(f'{server}\n[service.b]\ncommand = "b"\nuses = ["a"]')
