@@ -49,7 +49,7 @@ def manifests(spec: WorkloadSpec) -> list[Manifest]:
         "managed": {"roles": roles} if roles else None,
         "bootstrap": {"initdb": {"postInitApplicationSQL": extensions + groups}},
     }
-    cluster = {"apiVersion": _API_VERSION, "kind": "Cluster", "metadata": {"name": workload_name(spec)}, "spec": body}
+    cluster: Manifest = {"apiVersion": _API_VERSION, "kind": "Cluster", "metadata": {"name": workload_name(spec)}, "spec": body}
     return [cluster, _pooler(spec)] if spec.has_pool else [cluster]
 
 

@@ -58,7 +58,7 @@ async def _receive(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
 async def _rows(reader: asyncio.StreamReader) -> Rows:
     """Return the rows that arrive until the server is ready for a query."""
     names: list[str] = []
-    rows = []
+    rows: Rows = []
     while True:
         kind, body = await _receive(reader)
         if kind == b"Z":
