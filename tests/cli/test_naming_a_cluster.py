@@ -97,7 +97,7 @@ NAME_THE_CLUSTER = lines("""
     fleet show s; fleet logs s; fleet history cpu; secret set s --file file; secret import file --app a; secret rm s
     db show d; db psql d; db dump d; db import d -; db tunnel d
     db switchover d; db rotate d; db restore d --as e; db delete-archive d --yes
-    fleet save s kept; fleet destroy a --confirm a; db upgrade d --to 17
+    fleet save s kept; fleet destroy a --confirm a; db upgrade d --to 17; db copy d e --yes
 """)
 SERVERS = ["console --port 0", "proxy --listen 127.0.0.1 --port 0"]
 SEQUENCER = Sequencer(f"/l/{32 * 'a'}__lock__0000000001", "exclusive", 1).encode()

@@ -10,6 +10,7 @@ from typer import Argument
 from loggos.base.retrying import poll
 from loggos.cli import db_output
 from loggos.cli.connection import fleet_client
+from loggos.cli.db_copy import copy
 from loggos.cli.db_restore import base_backup, delete_archive, restore
 from loggos.cli.db_rotate import rotate
 from loggos.cli.db_sessions import dump, import_dump, psql
@@ -97,5 +98,6 @@ def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CHOICE, as_json: Js
 db_app.command()(rotate)
 db_app.command()(upgrade)
 db_app.command()(restore)
+db_app.command()(copy)
 db_app.command("base-backup")(base_backup)
 db_app.command("delete-archive")(delete_archive)

@@ -6,6 +6,7 @@ from functools import partial
 
 from loggos.databases.api.activity import StatementsApi
 from loggos.databases.api.archive_api import ArchiveApi
+from loggos.databases.api.copy_api import CopyApi
 from loggos.databases.api.default_replicas import check_replicas
 from loggos.databases.api.drill_api import DrillApi
 from loggos.databases.api.rotation import Rotations
@@ -35,6 +36,7 @@ def database_parts(host: Host, store: CodeStore) -> AgentParts:
             SwitchoverApi(host),
             DrillApi(agent, store),
             UpgradeApi(agent, archives),
+            CopyApi(agent, archives),
         ),
         launch_steps={Stage.DATABASES: partial(complete_launch, host)},
         apply_checks=(

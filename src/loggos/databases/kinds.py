@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from loggos.databases.postgres import parts as postgres
 from loggos.databases.redis import parts as redis
+from loggos.fleet.managed.postgres.copy_task import COPY
 from loggos.fleet.managed.postgres.drill_task import DRILL
 from loggos.fleet.managed.postgres.service import POSTGRES
 from loggos.fleet.managed.redis.service import REDIS
@@ -31,7 +32,7 @@ class _Parts(Protocol):
 
 
 _KINDS: Final[dict[Managed, _Parts]] = {POSTGRES: postgres, REDIS: redis}
-_ENVIRONMENTS: Final = {POSTGRES: postgres.load_environment, DRILL: postgres.load_environment}
+_ENVIRONMENTS: Final = dict.fromkeys((POSTGRES, DRILL, COPY), postgres.load_environment)
 
 
 def environment_part(managed: Managed) -> EnvironmentPart:

@@ -211,7 +211,7 @@ class UsersStateMachine(TableStateMachine):
         if login.znodes and not own.is_unrestricted:
             grant = Grant(user_subject(login.user), ResourceType.ZNODE, login.znodes, Operation.ALL, is_prefix=True)
             own = Principal(own.name, own.roles, (*own.grants, grant), own.credential)
-        if not (login.may_submit or login.bucket) or submitter is None or own.is_unrestricted:
+        if not (login.may_submit or login.bucket or login.read_bucket) or submitter is None or own.is_unrestricted:
             return own
         lender = self._principal_of(submitter, 0, host)
         lent = lent_bucket_grants(lender, login.bucket) if login.bucket else []

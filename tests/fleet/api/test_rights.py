@@ -29,7 +29,7 @@ ROUTE_RIGHTS = {
     " resources.current fleet.check fleet.search_node proxy.entrance"
     " service.headroom db.upgrade_status objectives.standing db.rotation db.statements db.position",
     "exec": "exec.target exec.open exec.read exec.write exec.close db.drill db.session fleet.written fleet.read_written"
-    " fleet.set_aside",
+    " fleet.set_aside db.copy",
     "logs": "fleet.search_logs fleet.logs fleet.search_requests fleet.request_owners",
     # These change what runs, and delete nothing. fleet/removal/losses.py and the secrets' routes ask for submit where they would.
     "deploy": "fleet.apply fleet.revert fleet.start fleet.restart app.revert app.start app.maintenance app.promotable"

@@ -172,7 +172,7 @@ class ArchiveApi:
         machine = self._agent.machine
         workload = machine.workloads.get(name)
         if workload is None or machine.spec_of(workload).redis is None:
-            await self._complete(name)
+            await self.complete(name)
             return
         from loggos.databases.redis.launch import flush
 
@@ -181,7 +181,8 @@ class ArchiveApi:
         except (LoggosError, OSError) as error:
             raise ApiError(f"the writes of {name} are not archived: {error}", 409) from None
 
-    async def _complete(self, name: str, patience_s: float = FAIL_OVER_S) -> None:
+    async def complete(self, name: str, patience_s: float = FAIL_OVER_S) -> None:
+        """Like `flush`, but the database may also be stopped."""
         if self._agent.machine.workloads[self.database(name).name].is_stopped:
             await self._check_stopped(name)
         else:
@@ -231,7 +232,7 @@ class ArchiveApi:
         check_time(source.name, asked.time_ms, status, self._agent.env.clock.wall_ms())
         warning = ""
         try:
-            await self._complete(source.name, patience_s=0)
+            await self.complete(source.name, patience_s=0)
         except _GapError:
             if not asked.time_ms:
                 raise InputError(f"{source.name} cannot be restored whole, for {_GAP}: give an earlier --time") from None

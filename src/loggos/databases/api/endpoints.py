@@ -74,6 +74,16 @@ class OpenDrill(OfSession, frozen=True):
     tolerates: tuple[str, ...] = ()
 
 
+class OpenCopy(OfSession, frozen=True):
+    """Starts the task that replaces the data of the database `target` with that of `name`.
+
+    The caller reaches the task through the endpoints `exec.*`, and writes the masking script with this digest to its input.
+    """
+
+    target: str
+    mask_sha256: Annotated[str, msgspec.Meta(pattern=r"\A([0-9a-f]{64})?\Z")] = ""
+
+
 DB_ARCHIVE: Final = Endpoint("db.archive", FleetRight.VIEW, OfDatabase, ArchiveStatus)
 # The call returns once the archive has every commit that was acknowledged before the call.
 DB_FLUSH: Final = Endpoint("db.flush", FleetRight.SUBMIT, OfDatabase, NoneType)
@@ -83,6 +93,8 @@ DB_DELETE_ARCHIVE: Final = Endpoint("db.delete_archive", FleetRight.SUBMIT, OfDa
 DB_BASE_BACKUP: Final = Endpoint("db.base_backup", FleetRight.SUBMIT, OfDatabase, int)
 # A drill tests a backup by recovering a copy of the database. The reply is the bucket from which the drill's task recovers.
 DB_DRILL: Final = Endpoint("db.drill", FleetRight.EXEC, OpenDrill, str)
+# The caller also needs the right to give up the target's data. The reply is a warning for the user, or "".
+DB_COPY: Final = Endpoint("db.copy", FleetRight.EXEC, OpenCopy, str, level=9)
 
 
 # --- rotation of the credentials ------------------------------------------------------------------------------------------------

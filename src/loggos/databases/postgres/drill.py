@@ -33,6 +33,7 @@ from loggos.databases.postgres.instance.instance import Instance
 from loggos.databases.postgres.instance.programs import DatabaseError, UnavailableError, find_programs, run
 from loggos.fleet.managed.postgres.drill_task import MEMORY_MIB, MEMORY_VARIABLE, READY, DrillReport, Message, Request
 from loggos.fleet.managed.postgres.names import API_USER, DATABASE, OWNER, REPLICATOR, SUPERUSER
+from loggos.fleet.specs.workloads import Postgres
 
 RESERVE_BYTES: Final = 512 << 20  # The drill leaves this much of the disk free, so that the node can still start other tasks.
 QUERY_S: Final = 600  # drill_query times out after this long.
@@ -40,8 +41,8 @@ _CHECKER_CHARS_MAX: Final = 4_000  # Only this much of the output of pg_amcheck 
 _TRANSACTION_TIMEOUT_VERSION: Final = 17  # This version of PostgreSQL added the setting transaction_timeout.
 # The outputs of `check_query`'s statement that mean a failure, and the words for each.
 _FAILING_ROWS: Final = {"": "no rows", "row|f": "false", "row|0": "0", "row|": "NULL"}
-_DATA: Final = Path("pgdata")
-_PORT: Final = "5432"  # only names the socket
+DATA: Final = Path("pgdata")
+PORT: Final = "5432"  # only names the socket
 _SETTINGS: Final = {
     # The copy must not affect anything outside it. Without background workers, no subscription or pg_cron job runs.
     "archive_mode": "off",
@@ -101,18 +102,45 @@ class _BadQueryError(DatabaseError):
     """drill_query is invalid, writes, or takes too long, which says nothing about the backup."""
 
 
+def scratch_instance(name: str, postgres: Postgres) -> tuple[Instance, dict[str, str]]:
+    """Return a copy of the database `name` as the recovery code needs it, and the settings that keep it to itself."""
+    rules = Path("pg_hba.conf").absolute()
+    rules.write_text("local all all trust\n")
+    memory_mib = int(os.environ.get(MEMORY_VARIABLE, MEMORY_MIB))  # Nodes of release 0.23 do not set the variable.
+    buffers = {"shared_buffers": f"{memory_mib // 4}MB", "maintenance_work_mem": f"{memory_mib // 8}MB"}
+    settings = _SETTINGS | buffers | {"hba_file": str(rules)}
+    passwords = {role: secrets.token_hex(16) for role in (SUPERUSER, REPLICATOR, OWNER, API_USER)}
+    kept = tuple((setting, value) for setting, value in postgres.settings if setting not in _CONNECTIONS)
+    # This describes the copy to the recovery code. Its `size_mib` only determines limits on the size of the WAL.
+    instance = Instance(
+        name,
+        replace(postgres, settings=kept),
+        replica=0,
+        replicas=1,
+        memory_mib=memory_mib,
+        size_mib=2_048,
+        passwords=passwords,
+        is_secured=False,
+    )
+    return instance, settings
+
+
+def scratch_login(user: str, options: str) -> dict[str, str]:
+    """Return libpq's variables for a session on the copy. `options` is the value of $PGOPTIONS."""
+    # A socket's path may have only 107 bytes, so the short name of the working directory is preferred.
+    host = str((Path("/proc/self/cwd") if os.path.exists("/proc/self/cwd") else Path.cwd()) / DATA)
+    return {"PGHOST": host, "PGPORT": PORT, "PGUSER": user, "PGOPTIONS": options, "PGCLIENTENCODING": "UTF8"}
+
+
 class _Copy:
     """A recovered data directory. Its methods raise DatabaseError."""
 
     def __init__(self, instance: Instance) -> None:
         self._bin = instance.bin
         self._options = "-c transaction_timeout=0" if instance.version >= _TRANSACTION_TIMEOUT_VERSION else ""
-        # A socket's path may have only 107 bytes, so the short name of the working directory is preferred.
-        self._host = str((Path("/proc/self/cwd") if os.path.exists("/proc/self/cwd") else Path.cwd()) / _DATA)
 
     def _login(self, user: str, options: str) -> dict[str, str]:
-        options = f"{options} {self._options}"
-        return {"PGHOST": self._host, "PGPORT": _PORT, "PGUSER": user, "PGOPTIONS": options, "PGCLIENTENCODING": "UTF8"}
+        return scratch_login(user, f"{options} {self._options}")
 
     def _sql(self, text: str, user: str = SUPERUSER, options: str = _SUPERUSER_OPTIONS) -> str:
         return run([self._bin / "psql", "-XAtqw", f"--dbname={DATABASE}", f"--command={text}"], env=self._login(user, options))
@@ -155,7 +183,7 @@ class _Copy:
 
     def check_pages(self) -> None:
         """Check the checksum of every page, once PostgreSQL has stopped."""
-        self._check("pg_checksums", "--check", str(_DATA))
+        self._check("pg_checksums", "--check", str(DATA))
 
 
 def drill(request: Request, archive: Archive, send: Send) -> DrillReport:
@@ -164,31 +192,13 @@ def drill(request: Request, archive: Archive, send: Send) -> DrillReport:
     Unlike a real recovery, this does not fall back on an earlier base backup. `send` receives the progress.
     """
     began_s = time.monotonic()
-    rules = Path("pg_hba.conf").absolute()
-    rules.write_text("local all all trust\n")
-    memory_mib = int(os.environ.get(MEMORY_VARIABLE, MEMORY_MIB))  # Nodes of release 0.23 do not set the variable.
-    buffers = {"shared_buffers": f"{memory_mib // 4}MB", "maintenance_work_mem": f"{memory_mib // 8}MB"}
-    settings = _SETTINGS | buffers | {"hba_file": str(rules)}
-    passwords = {role: secrets.token_hex(16) for role in (SUPERUSER, REPLICATOR, OWNER, API_USER)}
-    kept = tuple((name, value) for name, value in request.postgres.settings if name not in _CONNECTIONS)
-    postgres = replace(request.postgres, settings=kept)
-    # This describes the copy to the recovery code. Its `size_mib` only determines limits on the size of the WAL.
-    instance = Instance(
-        request.name,
-        postgres,
-        replica=0,
-        replicas=1,
-        memory_mib=memory_mib,
-        size_mib=2_048,
-        passwords=passwords,
-        is_secured=False,
-    )
+    instance, settings = scratch_instance(request.name, request.postgres)
     backups = archive.backups()
     if not backups:
         raise DatabaseError("its archive has no complete base backup")
     if backups[-1].defect:
         raise DatabaseError(f"the base backup {backups[-1].id} cannot be used, because {backups[-1].defect}")
-    data = _DATA.absolute()
+    data = DATA.absolute()
     instance = recover_from(instance, archive, backups[-1], data, 0, settings, lambda *progress: send(Message(*progress)))
     committed = last_commit()
     set_passwords(instance, data)
@@ -225,7 +235,7 @@ def main() -> None:
     """Carry out the request on standard input."""
     os.umask(0o077)
     # PGSERVICE names a service that does not exist, so that dblink and postgres_fdw in the copy cannot connect to any server.
-    os.environ.update(PORT=_PORT, PORT_PATRONI="0", PGSERVICE="a drill connects to no other server")
+    os.environ.update(PORT=PORT, PORT_PATRONI="0", PGSERVICE="a drill connects to no other server")
     request = msgspec.json.decode(sys.stdin.buffer.readline(), type=Request)
     try:
         find_programs()

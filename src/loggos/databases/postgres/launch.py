@@ -22,6 +22,7 @@ import msgspec
 from loggos.base.errors import ConfigError
 from loggos.databases.enforcement import ENFORCE, ENFORCE_S
 from loggos.databases.postgres.access.logins import LOGINS_FILE, Logins
+from loggos.databases.postgres.copying.job import with_job
 from loggos.databases.postgres.health.backends import client_name
 from loggos.databases.postgres.instance.generation_record import GENERATION_ZNODE, founded_generation
 from loggos.databases.postgres.pool.variables import pooled_variables
@@ -76,6 +77,8 @@ class DatabaseStep:
         # A session that was opened on a database also needs PostgreSQL's client programs, and perhaps the superuser's login.
         if spec.session is None:
             return launch
+        if spec.session.copy_into:
+            return await with_job(self, spec, launch)
         database = databases.get(spec.session.workload)
         if database and database.postgres:
             launch = _with_clients(launch, await self._data_version(database.name) or database.postgres.version)

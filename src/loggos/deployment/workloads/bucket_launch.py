@@ -48,7 +48,7 @@ class BucketStep:
         """Return the launch with the bucket's settings. Raises LoggosError or OSError."""
         write_archive = self._write_archive(spec)
         bucket = managed_of(spec).archive(spec.name) or write_archive or spec.bucket
-        if not bucket:
+        if not bucket and not managed_of(spec).source_archive(spec):
             return launch
         endpoint = self._nearest_endpoint()
         if spec.bucket_url and not is_release_command(spec):  # the first one runs before the host has a certificate
@@ -56,7 +56,7 @@ class BucketStep:
         owner = spec.application if spec.bucket else ""
         application = self._agent.machine.applications.get(owner)
         needs_no_grant = self._trusted_cas is not None and application is not None and application.is_preview
-        if not write_archive:
+        if bucket and not write_archive:
             await self._store.in_thread(lambda files: provide_bucket(files, bucket, owner, must_own=needs_no_grant))
         variables = s3_variables(endpoint, *await self._access_key(task, spec, bucket))
         variables["AWS_STORAGE_BUCKET_NAME"] = bucket
@@ -74,9 +74,7 @@ class BucketStep:
         return managed_of(spec).write_archive(spec.name) if has_files and agent.log.level >= REDIS_ARCHIVE_LEVEL else ""
 
     async def _access_key(self, task: Task, spec: WorkloadSpec, bucket: str) -> tuple[str, str]:
-        managed = managed_of(spec)
-        source = managed.source(spec) and managed.archive(managed.source(spec))
-        key_id, secret = await self._keys.issue_access_key(task, spec, bucket, source)
+        key_id, secret = await self._keys.issue_access_key(task, spec, bucket, managed_of(spec).source_archive(spec))
         if self._trusted_cas is None and spec.bucket_url:
             random = self._agent.env.entropy.token(SECRET_BYTES)
             secret = derived_secret(await self._store.in_thread(lambda files: files.bucket_seed(spec.bucket, random)), key_id)

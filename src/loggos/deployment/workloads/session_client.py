@@ -68,7 +68,7 @@ class SessionClient:
         self._api = api
         self._warn = warn
         self._name = workload
-        self._id = os.urandom(4).hex()
+        self.id = os.urandom(4).hex()
         self._has_terminal = has_terminal
         self._sender = threading.Thread(target=self._send_input, args=[api.copy()], daemon=True)
         self._closed = threading.Event()
@@ -79,7 +79,7 @@ class SessionClient:
     def open_command(self, command: Sequence[str], *, memory_mib: int = 0) -> None:
         """Start a command, or a shell if it is empty. Raises the errors of `FleetClient.send`."""
         request = EXEC_OPEN(
-            name=self._name, id=self._id, command=tuple(command), window=self._window(), term=self._term(), memory_mib=memory_mib
+            name=self._name, id=self.id, command=tuple(command), window=self._window(), term=self._term(), memory_mib=memory_mib
         )
         self._api.send_through_election(request)
 
@@ -89,7 +89,7 @@ class SessionClient:
         """Start a command as a database's `role` or superuser, or the far end of a tunnel. Raises as `open_command` does."""
         request = DB_SESSION(
             name=self._name,
-            id=self._id,
+            id=self.id,
             command=tuple(command),
             window=self._window(),
             term=self._term(),
@@ -105,7 +105,7 @@ class SessionClient:
         with suppress(termios.error):  # the terminal has hung up
             self._raw_mode.close()
         with suppress(LoggosError):  # the cluster also ends a session whose client is silent
-            self._api.send(EXEC_CLOSE(name=self._name, id=self._id))
+            self._api.send(EXEC_CLOSE(name=self._name, id=self.id))
 
     def follow(self, *, waits_for_node: bool = True) -> int:
         """Copy the command's output until it ends, and return its exit code. Raises OperationError and the client's errors.
@@ -115,7 +115,7 @@ class SessionClient:
         offsets = (0, 0)
         began_s = time.monotonic()
         while True:
-            news = self._api.send(EXEC_READ(name=self._name, id=self._id, offsets=offsets), retry_s=RETRY_S)
+            news = self._api.send(EXEC_READ(name=self._name, id=self.id, offsets=offsets), retry_s=RETRY_S)
             if news.get("is_cut_off") and not waits_for_node:
                 raise OperationError(news["note"])
             has_started = "output" in news or news.get("is_running")
@@ -196,7 +196,7 @@ class SessionClient:
             elif window == self._window() and time.monotonic() - sent_s < HEARTBEAT_S:
                 continue
             window = self._window()
-            chunk = EXEC_WRITE(name=self._name, id=self._id, offset=offset, data=data, is_last=is_last, window=window)
+            chunk = EXEC_WRITE(name=self._name, id=self.id, offset=offset, data=data, is_last=is_last, window=window)
             is_accepted = False
             # The agent rejects a chunk while the command is not reading. It waits before doing so, so this loop does not spin.
             while not is_accepted and not self._closed.is_set():

@@ -57,6 +57,7 @@ from loggos.fleet.rules.trials import NO_TRIAL_MS
 from loggos.fleet.specs.bounds import COUNT_MAX, GPUS_MAX
 from loggos.fleet.specs.goal import goal_of
 from loggos.fleet.specs.levels import (
+    DATABASE_COPY_LEVEL,
     IMAGE_BUILD_LEVEL,
     KEPT_DATA_LEVEL,
     PUBLIC_WILDCARD_LEVEL,
@@ -364,7 +365,7 @@ IMPLIED_KEYS: Final = key_table(
     Key("--rebuild", "code.rebuild"),
     Key("promote", "code.pinned"),
     Key("is_run_as_submitter", "is_run_as_submitter", shown="runs as its submitter", heir=Heir.SESSION),
-    Key("session", "session"),
+    Key("session", "session", further_fields={"session.copy_into": DATABASE_COPY_LEVEL}),
 )
 
 # What every managed database shares with services, besides memory.

@@ -112,6 +112,10 @@ class Managed:
         """Return the workload from whose archive it is created, or ""."""
         return ""
 
+    def source_archive(self, spec: WorkloadSpec) -> str:
+        """Return the bucket with the archive of another workload, which its tasks may read, or ""."""
+        return self.archive(self.source(spec)) if self.source(spec) else ""
+
     def znodes(self, name: str) -> str:
         """Return the znode below which its instances may write, or ""."""
         return ""

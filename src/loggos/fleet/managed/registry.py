@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.interface import Managed
+from loggos.fleet.managed.postgres.copy_task import COPY
 from loggos.fleet.managed.postgres.drill_task import DRILL
 from loggos.fleet.managed.postgres.service import POSTGRES
 from loggos.fleet.managed.proxy.service import PROXY_SERVICE
@@ -22,7 +23,8 @@ DATABASE_REPLICAS: Final = 3  # in production by default: the fewest with which 
 # The services that run Loggos's own code, by the name of their single workload. The reverse proxy is the only one.
 BUILT_IN: Final[dict[str, Managed]] = {PROXY_SERVICE.table: PROXY_SERVICE}
 WITH_TABLES: Final = (*DATABASES, *BUILT_IN.values())  # the kinds that a user can declare with a table in a fleet file
-MANAGED: Final = (*WITH_TABLES, DRILL)  # DRILL is the temporary task that tests a PostgreSQL backup by restoring it.
+# DRILL is the temporary task that tests a PostgreSQL backup by restoring it, and COPY is that of `loggos db copy`.
+MANAGED: Final = (*WITH_TABLES, DRILL, COPY)
 UNMANAGED: Final = Managed()  # the default traits, which a user's own workloads have
 
 

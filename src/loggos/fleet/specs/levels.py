@@ -14,6 +14,7 @@ RELEASES_LEVEL: Final = 7
 FULL_DISK_LEVEL: Final = 8  # starting an interactive session on a database although its node is short of disk space
 VOLUME_BACKUP_LEVEL: Final = 9  # a volume's `backup = false`, and a change of `backup` without a new revision
 ACCESS_LEVEL: Final = 9  # reverts that keep the current secrets and restrictions, and environments that inherit no access
+DATABASE_COPY_LEVEL: Final = 9  # the task of `loggos db copy`
 REDIS_DURABLE_LEVEL: Final = 9  # a Redis's `durable = false`
 REDIS_ARCHIVE_LEVEL: Final = 9  # the instances of a Redis may use its archive in the nodes' name
 # Secrets that outlast their application, secrets that yield to `uses`, and files that a service declares disposable.

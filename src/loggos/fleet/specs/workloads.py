@@ -186,6 +186,7 @@ class Session(Record, frozen=True):
     term: str = ""  # $TERM
     is_admin: bool = False  # on a database: it signs in as the superuser
     is_drill: bool = False  # it restores a copy of a database, and `workload` only names its identity
+    copy_into: str = ""  # with `is_drill`: it recovers the database `workload`, and replaces the data of this one with the result
 
 
 class Acme(Record, frozen=True):

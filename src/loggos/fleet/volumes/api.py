@@ -25,6 +25,25 @@ _USAGE: Final = "volume-usage"
 _STATES: Final = {VolumeState.NEW: "creating", VolumeState.LOST: "lost", VolumeState.DELETING: "deleting"}
 
 
+async def _usage_on(agent: Agent, node: int) -> dict[str, VolumeUsage] | None:
+    """Return the directories that a node has, or None if it does not respond."""
+    row = agent.machine.nodes.get(node)
+    if row is not None and row.sees_tasks:
+        with suppress(AgentUnreachableError):
+            return {each.key: each for each in await agent.ask(node, _USAGE, 0, list[VolumeUsage])}
+    return None
+
+
+async def free_bytes_by_node(agent: Agent, workload: str) -> dict[int, int]:
+    """Return the free space on the disks that have a workload's attached volumes, for the nodes that respond."""
+    found = {}
+    for volume in list(filter(agent.machine.holder_of, agent.machine.volumes_of(workload))):
+        usage = await _usage_on(agent, volume.node) or {}
+        if volume.directory in usage:
+            found[volume.node] = usage[volume.directory].free_bytes
+    return found
+
+
 class VolumeApi:
     """Serves `volume.list` and `volume.remove`. Every deletion is written to the audit log."""
 
@@ -47,21 +66,13 @@ class VolumeApi:
         is_survey = not target and call.principal.is_unrestricted
         surveyed = [each.node for each in machine.nodes if is_survey and arguments.node in (0, each.node)]
         nodes = sorted({each.node for each in volumes if each.state is VolumeState.CREATED}.union(surveyed))
-        usage = dict(zip(nodes, await asyncio.gather(*map(self._usage_on, nodes)), strict=True))
+        usage = dict(zip(nodes, await asyncio.gather(*(_usage_on(self._agent, node) for node in nodes)), strict=True))
         known = {each.directory for each in (*volumes, *machine.volumes)}  # the rows may have changed meanwhile
         unknown = tuple((node, key) for node in surveyed for key in usage[node] or () if key.removesuffix(PARTIAL) not in known)
         return VolumeListing(tuple(self._view(each, usage.get(each.node)) for each in volumes), call.is_current, unknown)
 
     async def _own_usage(self, _: int) -> list[VolumeUsage]:
         return list(await self._agent.runner.volumes())
-
-    async def _usage_on(self, node: int) -> dict[str, VolumeUsage] | None:
-        """Return the directories that a node has, or None if it does not respond."""
-        row = self._agent.machine.nodes.get(node)
-        if row is not None and row.sees_tasks:
-            with suppress(AgentUnreachableError):
-                return {each.key: each for each in await self._agent.ask(node, _USAGE, 0, list[VolumeUsage])}
-        return None
 
     def _view(self, volume: Volume, on_node: dict[str, VolumeUsage] | None) -> VolumeView:
         machine = self._agent.machine

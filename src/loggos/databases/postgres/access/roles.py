@@ -21,12 +21,14 @@ import msgspec
 
 from loggos.databases.postgres.access.logins import Logins, user_of, verifier
 from loggos.databases.postgres.access.privileges import GRANT_MISSING
+from loggos.databases.postgres.copying.leftovers import DROP_LEFTOVERS, HAS_LEFTOVERS
 from loggos.databases.postgres.instance.programs import DatabaseError
 from loggos.databases.postgres.instance.server import Server
 from loggos.fleet.managed.postgres.names import DATABASE, KEEPER, OWNER, REPLICATOR, SUPERUSER
 from loggos.fleet.managed.postgres.role_rules import GROUPS, READS, WRITES
 
 MARK: Final = "Managed by Loggos"  # A role with this comment loses its login when it is not wanted any more.
+_DROP_S: Final = 60  # DROP DATABASE waits for a checkpoint.
 # These groups of PostgreSQL also open the catalogs with passwords. Up to release 0.24.0, declared roles were their members.
 _TOO_WIDE: Final = ("pg_read_all_data", "pg_write_all_data")
 # PostgreSQL stores these settings as lists, whose items may be quoted.
@@ -44,6 +46,7 @@ _CATALOG: Final = f"""
 SELECT json_build_object(
     'is_standby', pg_is_in_recovery(),
     'is_closed', EXISTS (SELECT FROM pg_database WHERE datname = '{DATABASE}' AND (datconnlimit = 0 OR NOT datallowconn)),
+    'has_leftovers', {HAS_LEFTOVERS},
     'unsafe_subscriptions', ARRAY(
         SELECT json_build_array(datname, subname) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
         WHERE lower(subsynccommit) IN ('off', 'false', 'no', '0') AND datallowconn),
@@ -100,6 +103,7 @@ class _Catalog(msgspec.Struct, frozen=True):
     is_closed: bool
     unsafe_subscriptions: list[tuple[str, str]]  # each is a database and a subscription whose synchronous_commit is off
     roles: dict[str, _ActualRole]
+    has_leftovers: bool = False  # It has an SQL database of `loggos db copy`, which may still be running.
 
     def role(self, name: str) -> _ActualRole:
         return self.roles.get(name, _ActualRole())
@@ -268,11 +272,12 @@ def reconcile(server: Server, logins: Logins) -> list[str]:
     if not catalog.is_standby:
         _tidy_objects(server, logins, catalog)
         # These steps may wait for the application's locks, which must hold up neither a recovery nor a rotation.
-        for step in partial(_grant_data, server, logins), partial(_make_subscriptions_durable, server):
+        granting = partial(_grant_data, server, logins)
+        for step in granting, partial(_make_subscriptions_durable, server), partial(_drop_leftovers, server):
             try:
                 statements += step(catalog)
             except DatabaseError as error:
-                logger.warning("privileges or subscriptions cannot be reconciled yet: %s", error)
+                logger.warning("privileges, subscriptions or leftovers cannot be reconciled yet: %s", error)
     return _described(statements)
 
 
@@ -300,6 +305,13 @@ def _make_subscriptions_durable(server: Server, catalog: _Catalog) -> list[str]:
         server.sql(f"{_SESSION}{statement};", database=database)
         statements.append(statement)
     return statements
+
+
+def _drop_leftovers(server: Server, catalog: _Catalog) -> list[str]:
+    """Delete what a killed `loggos db copy` has left. That is no repair, so no statement is returned."""
+    if catalog.has_leftovers:
+        server.sql(_SESSION + DROP_LEFTOVERS, _DROP_S, "postgres")
+    return []
 
 
 def _tidy_objects(server: Server, logins: Logins, catalog: _Catalog) -> None:

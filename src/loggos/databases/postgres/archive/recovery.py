@@ -66,19 +66,27 @@ def _log_progress(step: str, done_bytes: int, total_bytes: int) -> None:
     logger.warning("%s: %d of %d MiB", step, done_bytes >> 20, total_bytes >> 20)  # `loggos db restore` shows these lines
 
 
-def recover(instance: Instance, archive: Archive, plan: RecoveryPlan, directory: Path, until_ms: int) -> Instance:
+def recover(
+    instance: Instance,
+    archive: Archive,
+    plan: RecoveryPlan,
+    directory: Path,
+    until_ms: int,
+    settings: Mapping[str, str] = {},
+    progress: Progress = _log_progress,
+) -> Instance:
     """Recover the commits up to the Unix time `until_ms`, or all commits for 0, and leave a stopped primary in `directory`.
 
     The plan's base backups are tried in order, and there must be at least one. Return the instance with the data's major version.
-    Raises DatabaseError.
+    `settings` override all others during the replay. Raises DatabaseError.
     """
     *earlier_choices, last_choice = plan.backups
     for backup in earlier_choices:
         try:
-            return recover_from(instance, archive, backup, directory, until_ms)
+            return recover_from(instance, archive, backup, directory, until_ms, settings, progress)
         except DatabaseError as error:
             logger.warning("cannot recover from base backup %s: %s", backup.id, error)
-    return recover_from(instance, archive, last_choice, directory, until_ms)
+    return recover_from(instance, archive, last_choice, directory, until_ms, settings, progress)
 
 
 def recover_from(
@@ -90,7 +98,7 @@ def recover_from(
     settings: Mapping[str, str] = {},
     progress: Progress = _log_progress,
 ) -> Instance:
-    """Like `recover`, but from this base backup alone. `settings` override all others during the replay."""
+    """Like `recover`, but from this base backup alone."""
     logger.warning("recovering from /%s/%d/base/%s", archive.bucket, backup.generation, backup.id)
     with watching(lambda: progress("downloading the base backup", size_of(directory), backup.size_bytes)):
         _download(archive, backup, directory)

@@ -79,7 +79,7 @@ class SecretHandlers(ReleaseHandlers):
             user = submitter
         managed = managed_of(spec)
         writes_archive = stamps.level >= REDIS_ARCHIVE_LEVEL and managed.write_archive(spec.name)
-        if (managed.archive(spec.name) or writes_archive) and not spec.acts_for_submitter:
+        if (managed.archive(spec.name) or writes_archive or managed.source_archive(spec)) and not spec.acts_for_submitter:
             submitter = NODE_USER  # lends only the archive, which must outlast every user
         application = self.applications.get(spec.application)
         has_own_bucket = application is not None and application.is_preview and is_preview_bucket(spec.application, spec.bucket)

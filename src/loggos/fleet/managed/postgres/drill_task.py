@@ -75,7 +75,7 @@ class _Drill(Managed):
     memory_variable = MEMORY_VARIABLE
 
     def describes(self, spec: WorkloadSpec) -> bool:
-        return spec.session is not None and spec.session.is_drill
+        return spec.session is not None and spec.session.is_drill and not spec.session.copy_into
 
     def archive(self, name: str) -> str:
         """Return the scratch bucket of the drill task `name`, which the driver fills."""

@@ -1,0 +1,222 @@
+"""Loads a copy into the SQL database INCOMING of the target's primary, and exchanges that with the application's database.
+
+The target keeps serving until the exchange, which is one transaction. Everything that comes from the source runs as OWNER, the
+application's role, because an index or a constraint can call any function that the source or the masking script has defined.
+
+One connection holds the copy's lock from the start, and also commits the exchange. A restart or a fail-over of the target, which
+may lose a part of the load, closes that connection. So an incomplete load is never exchanged.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import tempfile
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from loggos.databases.postgres.access.privileges import GRANT_MISSING
+from loggos.databases.postgres.copying.connection import Connection, SqlError
+from loggos.databases.postgres.copying.job import Job
+from loggos.databases.postgres.copying.leftovers import DROPS, INCOMING, REPLACED, TRY_LOCK
+from loggos.databases.postgres.copying.scratch import Layout
+from loggos.databases.postgres.health.statements import MAY_STOP_TRACKING, TRACK
+from loggos.databases.postgres.instance.modules import CREATE_S, GRANT_CONFIGURATION, create_extensions
+from loggos.databases.postgres.instance.programs import DatabaseError, find_programs, run
+from loggos.databases.postgres.instance.server import Server
+from loggos.fleet.managed.postgres.names import DATABASE, OWNER, SUPERUSER, authority_file
+
+INDEX_JOBS: Final = 2  # Each job takes maintenance_work_mem of the target, and one of its connections.
+_END_SESSIONS_S: Final = 0.1  # The exchange ends the sessions on both databases at this interval, until it has committed.
+_SCHEMA_FILE: Final = "schema.dump"
+_LIST_FILE: Final = Path("schema.list")
+_DUMP: Final = ("--format=custom", "--compress=0", "--no-privileges", "--no-subscriptions", "--no-security-labels")
+_RESTORE: Final = ("--exit-on-error", "--no-owner", "--no-tablespaces", f"--dbname={INCOMING}")
+# Lines of `pg_restore --list`. Only the owner of an extension or a schema may comment on it.
+_SCHEMA_ENTRY: Final = re.compile(r"\d+; \d+ \d+ SCHEMA ")
+_FOREIGN_COMMENT: Final = re.compile(r"\d+; \d+ \d+ COMMENT - (EXTENSION |SCHEMA public )")
+# These extensions start workers, which connect to the database by its name. They are created after the exchange.
+_LATE_EXTENSIONS: Final = ("pg_cron", "pglogical")
+# A remedy for each thing that keeps the application's database from being renamed or dropped.
+_OBSTACLES: Final = f"""
+SELECT format('commit or roll back the prepared transaction %L', gid) FROM pg_prepared_xacts WHERE database = '{DATABASE}'
+UNION ALL SELECT format('drop the replication slot %I', slot_name) FROM pg_replication_slots WHERE database = '{DATABASE}'
+UNION ALL SELECT format('drop the subscription %I', subname) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+WHERE datname = '{DATABASE}'
+"""
+_TRUSTED: Final = """
+SELECT name FROM pg_available_extensions JOIN pg_available_extension_versions USING (name)
+WHERE version = default_version AND (trusted OR NOT superuser)
+"""
+# PostgreSQL has no statement that copies the settings of a database. `role` is left out, since the copy has no grants for it.
+_KEEP_SETTINGS: Final = f"""
+INSERT INTO pg_db_role_setting SELECT incoming.oid, setrole, array_agg(entry)
+FROM pg_db_role_setting JOIN pg_database present ON present.oid = setdatabase, unnest(setconfig) entry, pg_database incoming
+WHERE present.datname = '{DATABASE}' AND incoming.datname = '{INCOMING}' AND entry !~ '^role=' GROUP BY incoming.oid, setrole
+"""
+_END_SESSIONS: Final = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname IN ('{DATABASE}', '{INCOMING}')"
+_RENAME: Final = f"ALTER DATABASE {DATABASE} RENAME TO {REPLACED}; ALTER DATABASE {INCOMING} RENAME TO {DATABASE}"
+
+
+class UnknownOutcomeError(DatabaseError):
+    """The connection was lost while the exchange committed."""
+
+
+@contextmanager
+def claimed(job: Job) -> Iterator[Target]:
+    """Yield the target, which no other copy can use during the block. Afterwards delete what is left. Raises DatabaseError."""
+    url = urlsplit(os.environ["DATABASE_URL"])
+    authority = os.path.join(os.environ["LOGGOS_SECRETS"], authority_file(job.target))
+    server = Server(url.hostname or "", url.port or 0, 0, authority, {SUPERUSER: job.superuser_password})
+    with Connection(server.libpq("postgres")) as superuser:
+        if not superuser.value(TRY_LOCK):
+            raise DatabaseError(f"another copy into {job.target} is under way: wait until it has ended")
+        target = Target(job, server, superuser, {"PGUSER": url.username or "", "PGPASSWORD": url.password or ""})
+        try:
+            target.check()
+            target.drop_leftovers()
+            yield target
+        finally:
+            with suppress(DatabaseError):  # The target's node deletes them otherwise.
+                target.drop_leftovers()
+
+
+class Target:
+    """The target's primary. `superuser` holds the copy's lock. The methods raise DatabaseError."""
+
+    def __init__(self, job: Job, server: Server, superuser: Connection, owner: Mapping[str, str]) -> None:
+        self._job = job
+        self._server = server
+        self._superuser = superuser
+        self._bin = find_programs(superuser.version)  # The target's version of pg_dump can read every earlier one.
+        # The exchange waits for the standby, and thereby for all earlier commits.
+        options = f"-c role={OWNER} -c search_path=pg_catalog -c synchronous_commit=off"
+        self._owner = server.libpq("postgres") | dict(owner) | {"PGOPTIONS": options}
+        if run([self._bin / "psql", "-XAtqw", "--set=ON_ERROR_STOP=1"], MAY_STOP_TRACKING, self._owner) == "t":
+            options += f" -c {TRACK}=none"  # The load would displace the application's slowest statements.
+        self._owner |= {"PGOPTIONS": options, "PGDATABASE": INCOMING}
+
+    def check(self) -> None:
+        """Raise DatabaseError if the application's database cannot be replaced."""
+        if obstacles := self._superuser.column(_OBSTACLES):
+            raise DatabaseError(f"in {self._job.target}, first {'; '.join(obstacles)}")
+
+    def drop_leftovers(self) -> None:
+        """Delete the SQL databases of this copy, or of an earlier one."""
+        for statement in DROPS:
+            self._superuser.rows(statement)
+
+    def untrusted_extensions(self, layout: Layout) -> set[str]:
+        """Return the source's extensions that only the superuser can create. The target must declare them, or have them."""
+        untrusted = layout.extensions.keys() - self._superuser.column(_TRUSTED)
+        present = self._server.sql("SELECT extname FROM pg_extension").splitlines()
+        if missing := sorted(untrusted.difference(present, self._job.extensions)):
+            remedy = "add them to its `extensions` in the fleet file, and apply that"
+            raise DatabaseError(f"{self._job.target} lacks extensions of {self._job.source} ({', '.join(missing)}): {remedy}")
+        return untrusted
+
+    def load_schema(self, source: Mapping[str, str], layout: Layout) -> None:
+        """Create INCOMING with the empty tables of the server that libpq's variables `source` name."""
+        by_superuser = self.untrusted_extensions(layout) | set(self._job.extensions)
+        run([self._bin / "pg_dump", *_DUMP, "--section=pre-data", "--section=post-data", f"--file={_SCHEMA_FILE}"], env=source)
+        options = dict(layout.options)
+        if options["LOCALE_PROVIDER"] == "libc":  # Version 14 lacks the option, and this is its default.
+            del options["LOCALE_PROVIDER"]
+        clauses = " ".join(f"{name} %s" for name in options)
+        self._superuser.rows(f"CREATE DATABASE {INCOMING} OWNER {OWNER} TEMPLATE template0 {clauses}", *options.values())
+        self._superuser.rows(_KEEP_SETTINGS)
+        entries = run([self._bin / "pg_restore", "--list", _SCHEMA_FILE]).split("\n")
+        # The extensions need their schemas, and all other objects may need the extensions.
+        self._restore("--section=pre-data", entries=list(filter(_SCHEMA_ENTRY.match, entries)))
+        with Connection(self._server.libpq(INCOMING)) as superuser, Connection(self._owner) as owner:
+            for name, schema in layout.extensions.items():
+                creator = superuser if name in by_superuser else owner
+                creator.rows(creator.value("SELECT format('CREATE EXTENSION %%I SCHEMA %%I', %s, %s)", name, schema))
+            if layout.search_path is not None:
+                owner.rows("SELECT set_config('search_path', %s, false)", layout.search_path)
+                owner.rows(f"ALTER DATABASE {INCOMING} SET search_path FROM CURRENT")
+        self._server.sql(GRANT_CONFIGURATION, CREATE_S, INCOMING)
+        others = [entry for entry in entries if not _SCHEMA_ENTRY.match(entry) and not _FOREIGN_COMMENT.match(entry)]
+        self._restore("--section=pre-data", entries=others)
+
+    def load_rows(self, source: Mapping[str, str]) -> None:
+        """Stream the rows, the sequences' values and the large objects from that server into INCOMING."""
+        command = [str(self._bin / "pg_dump"), *_DUMP, "--section=data"]
+        pipe = subprocess.PIPE
+        with tempfile.TemporaryFile() as errors, subprocess.Popen(command, env=source, stdout=pipe, stderr=errors) as dump:
+            assert dump.stdout is not None
+            restore = [str(self._bin / "pg_restore"), *_RESTORE]
+            loaded = subprocess.run(restore, env=self._owner, stdin=dump.stdout, capture_output=True, check=False)
+            dump.stdout.close()
+            if dump.wait() or loaded.returncode:
+                errors.seek(0)
+                complaints = " ".join((errors.read() + loaded.stderr).decode(errors="replace").split())
+                raise DatabaseError(f"the rows cannot be loaded: {complaints or 'pg_dump or pg_restore was killed'}")
+
+    def complete(self, progress: Callable[[str], None]) -> int:
+        """Add the indexes, constraints, materialized views, statistics and grants to INCOMING, and return its size in bytes."""
+        progress("building the indexes")
+        self._restore("--section=post-data", f"--jobs={INDEX_JOBS}")
+        progress("analyzing")
+        with Connection(self._owner) as owner:
+            owner.rows("RESET search_path; ANALYZE")
+        with Connection(self._server.libpq(INCOMING)) as superuser:
+            superuser.rows("SET search_path = public")
+            for name in self._job.extensions:
+                if name not in _LATE_EXTENSIONS:
+                    superuser.rows(f'CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE')
+        self._server.sql(GRANT_CONFIGURATION + GRANT_MISSING, CREATE_S, INCOMING)
+        return int(self._superuser.value("SELECT pg_database_size(%s)", INCOMING))
+
+    def exchange(self) -> None:
+        """Give INCOMING the name of the application's database, and close the connections to both."""
+        self.check()
+        self._superuser.rows("BEGIN; SET LOCAL synchronous_commit = on")
+        try:
+            # A rename keeps further clients out, and waits up to 5 s for the connected ones to leave.
+            with self._ending_sessions():
+                self._superuser.rows(_RENAME)
+        except BaseException:
+            with suppress(SqlError):
+                self._superuser.rows("ROLLBACK")
+            raise
+        try:
+            self._superuser.rows("COMMIT")
+        except SqlError as error:
+            raise UnknownOutcomeError(f"the connection was lost during the last step: {error}") from None
+
+    def add_late_extensions(self) -> list[str]:
+        """After the exchange, create the remaining extensions of the fleet file. Return a warning for each failure."""
+        failures = create_extensions(self._server, [name for name in self._job.extensions if name in _LATE_EXTENSIONS])
+        remedy = f"Run `loggos fleet restart {self._job.target}`."
+        return [f'The extension "{name}" cannot be created: {reason}. {remedy}' for name, reason in failures.items()]
+
+    def _restore(self, *options: str, entries: list[str] | None = None) -> None:
+        """Load a part of the schema's dump: all that `options` select, or only these `entries` of its list."""
+        if entries is not None:
+            _LIST_FILE.write_text("".join(f"{entry}\n" for entry in entries))
+            options = (*options, f"--use-list={_LIST_FILE}")
+        run([self._bin / "pg_restore", *_RESTORE, *options, _SCHEMA_FILE], env=self._owner)
+
+    @contextmanager
+    def _ending_sessions(self) -> Iterator[None]:
+        done = threading.Event()
+
+        def repeat(superuser: Connection) -> None:
+            with suppress(SqlError):  # The rename then fails, and names the sessions that are left.
+                while not done.wait(_END_SESSIONS_S):
+                    superuser.rows(_END_SESSIONS)
+
+        with Connection(self._server.libpq("postgres")) as superuser:
+            thread = threading.Thread(target=repeat, args=(superuser,), daemon=True)
+            thread.start()
+            try:
+                yield
+            finally:
+                done.set()
+                thread.join()
