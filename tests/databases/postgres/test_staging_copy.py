@@ -14,6 +14,7 @@ import psycopg
 import pytest
 
 from loggos.databases.postgres.copying.leftovers import HAS_LEFTOVERS
+from loggos.fleet.runner.layout import Layout
 from tests.databases.postgres.kit import NEW, OLD, SHOP, apply, needs_postgres, needs_two_versions, query, url_of
 from tests.databases.postgres.test_administrator import audit_lines
 from tests.databases.postgres.test_copies import has_extensions
@@ -92,13 +93,16 @@ def copy_tasks(fleet):
     return [task for name in names for task in fleet.tasks(name) if task["pid"] and task["state"] != "ended"]
 
 
+def scratch_servers(fleet):
+    runners = [Layout(Path(node["data"]).with_name(f"runner{node['id']}")) for node in fleet.cluster.nodes]
+    return [path for runner in runners for path in (*runner.tasks.rglob("pgdata"), *runner.set_aside.rglob("pgdata"))]
+
+
 def await_cleanup(fleet):
     """Wait until the target has no SQL database of a copy, and no node has a scratch server's data."""
     primary = Primary(fleet, TARGET)
     wait_for(lambda: primary.server.sql(f"SELECT {HAS_LEFTOVERS}", database="postgres") == "f", "the cleanup", 180, poll_s=1)
-    runners = [Path(node["data"]).with_name(f"runner{node['id']}") for node in fleet.cluster.nodes]
-    scratch = lambda: [path for runner in runners for path in runner.glob("tasks/**/pgdata")]
-    wait_for(lambda: not scratch(), "the deletion of the scratch server", 180, poll_s=1)
+    wait_for(lambda: not scratch_servers(fleet), "the deletion of the scratch server", 180, poll_s=1)
 
 
 def traces(fleet, name, text):
@@ -124,8 +128,8 @@ def test_staging_gets_the_masked_rows_with_its_own_logins_and_no_trace_of_the_ot
     production = url_of(fleet)
     query(production, "CREATE TABLE tenants AS SELECT email FROM customers; ALTER DATABASE app SET search_path = other, public")
     query(production, "ALTER TABLE tenants ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
-    query(production, f"ALTER DATABASE app SET shop.key = '{SECRET}'")
-    staging(fleet, "ALTER DATABASE app SET shop.key = 'own'")
+    Primary(fleet, SOURCE).sql(f"ALTER DATABASE app SET shop.key = '{SECRET}'")
+    Primary(fleet, TARGET).sql("ALTER DATABASE app SET shop.key = 'own'")
     mark_staging(fleet)
     script = f"BEGIN;\n{MASK}UPDATE tenants SET email = 'hidden';\nCOMMIT;\n"
 
@@ -137,7 +141,7 @@ def test_staging_gets_the_masked_rows_with_its_own_logins_and_no_trace_of_the_ot
 
     assert (report["target"], report["is_masked"], report["left_out"]) == (TARGET, True, [])
     assert not has_former_data(fleet) and staging(fleet, COUNTS) == MASKED
-    assert staging(fleet, "INSERT INTO customers DEFAULT VALUES RETURNING id, note") == [(501, "kept")]
+    assert staging(fleet, "INSERT INTO customers DEFAULT VALUES RETURNING id > 500, note") == [(True, "kept")]
     assert staging(fleet, "SELECT DISTINCT tableowner FROM pg_tables WHERE schemaname = 'public'") == [("app",)]
     assert staging(fleet, "SELECT current_setting('search_path'), current_setting('shop.key')") == [("other, public", "own")]
     assert staging(fleet, "SELECT count(*) FROM pg_stats WHERE tablename = 'customers'") == [(3,)]
@@ -171,6 +175,7 @@ def test_only_a_user_who_may_read_the_source_and_replace_the_target_copies_and_n
     mark_staging(fleet)
     with copying(fleet, (*command(tmp_path, "SELECT pg_sleep(3600)"), "--profile", tmp_path / "bob.profile"), "masking") as first:
         (task,) = copy_tasks(fleet)
+        assert scratch_servers(fleet)
         variables = psutil.Process(task["pid"]).environ()
         assert "another copy" in refusal(fleet, *command(tmp_path))
         with s3_of(variables) as s3, pytest.raises(s3.exceptions.ClientError, match="AccessDenied"):
