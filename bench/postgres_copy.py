@@ -108,7 +108,8 @@ def main() -> int:
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the cluster is stopped
     result = report.BenchReport(f"PostgreSQL: a masked copy of {given.gigabytes:g} GB")
-    rows, ratios = [], []
+    rows: list[tuple[str, ...]] = []
+    ratios = []
     with workspace.directory(None, result) as home, start_cluster(1, secure=True, fleet=True) as cluster:
         site = Site(cluster.hosts, cluster.profile, home)
         size_bytes = site.prepare(given.gigabytes)

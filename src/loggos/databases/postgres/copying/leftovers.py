@@ -1,6 +1,6 @@
 """Names the SQL databases that a copy creates in its target's server, and deletes those that a killed copy has left.
 
-A copy holds an advisory lock in the database postgres from its start to its end. Whoever has that lock may delete them.
+A copy holds an advisory lock in the database postgres from its start to its end. Only the holder of that lock deletes them.
 """
 
 from __future__ import annotations

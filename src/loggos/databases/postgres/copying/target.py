@@ -164,7 +164,7 @@ class Target:
         self._restore("--section=post-data", f"--jobs={INDEX_JOBS}")
         progress("analyzing")
         with Connection(self._owner) as owner:
-            owner.rows("RESET search_path; ANALYZE")
+            owner.rows("ANALYZE")
         with Connection(self._server.libpq(INCOMING)) as superuser:
             superuser.rows("SET search_path = public")
             for name in self._job.extensions:
