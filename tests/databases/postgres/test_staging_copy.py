@@ -183,8 +183,8 @@ def test_only_a_user_who_may_read_the_source_and_replace_the_target_copies_and_n
         fleet.cli("user", "add", "cy", cwd=tmp_path)
         fleet.cli("grant", "cy", "application", "shop-staging", "--op", "all,exec,superuser")
         assert SOURCE not in fleet.cli("fleet", "ls", "--json", "--profile", str(tmp_path / "cy.profile")).stdout
-        first.send_signal(signal.SIGINT)
-        assert first.wait() == 130
+        first.terminate()  # The command treats Ctrl-C alike, but a background job ignores that.
+        assert first.wait() == 128 + signal.SIGTERM
     await_cleanup(fleet)
     assert has_former_data(fleet)
 
