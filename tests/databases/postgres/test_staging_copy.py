@@ -37,6 +37,12 @@ CREATE MATERIALIZED VIEW addresses AS SELECT email FROM customers;
 ANALYZE;
 """
 MASK = "UPDATE customers SET email = id || '@example.org';\nALTER TABLE orders DROP card;\n"
+# This function passes in the scratch server. In the target, it shows as whom the load runs.
+FAILS_IN_TARGET = f"""{MASK}
+CREATE FUNCTION who(int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+AS $$ BEGIN IF current_database() <> 'app' THEN RAISE 'loaded by %', session_user; END IF; RETURN 1; END $$;
+CREATE INDEX ON customers (who(id))
+"""
 MASKED = [(500, 500)]
 COUNTS = "SELECT count(*), count(*) FILTER (WHERE email LIKE '%@example.org') FROM addresses"
 STEPS = "downloading the base backup", "replaying the WAL", "masking", "loading the rows", "building the indexes", "replacing"
@@ -198,13 +204,7 @@ def test_only_a_user_who_may_read_the_source_and_replace_the_target_copies_and_n
         (f"BEGIN; {MASK} ROLLBACK;", "remove its ROLLBACK"),
         ("-- to be written\n", "empty query"),
         ("RESET ROLE; COPY customers TO PROGRAM 'true'", "pg_execute_server_program"),
-        # This function passes in the scratch server. In the target, it shows as whom the load runs.
-        (
-            f"""{MASK} CREATE FUNCTION who(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
-            IF current_database() <> 'app' THEN RAISE 'loaded by %', session_user; END IF; RETURN 1; END $$;
-            CREATE INDEX ON customers (who(id))""",
-            "loaded by app",
-        ),
+        (FAILS_IN_TARGET, "loaded by app"),
     ],
     ids=["meta-command", "error", "rollback", "comment", "program", "load"],
 )
@@ -240,7 +240,10 @@ wal_level = "logical"
 max_connections = 300
 max_prepared_transactions = 5
 "cron.database_name" = "app"
+[env.staging.postgres.db]
+extensions = ["pg_cron", "postgres_fdw", "dblink", "earthdistance"]
 [env.staging.postgres.db.settings]
+shared_preload_libraries = "pg_cron"
 max_connections = 30
 max_prepared_transactions = 0
 """
@@ -262,7 +265,7 @@ BEGIN; UPDATE public.customers SET note = 'undecided'; PREPARE TRANSACTION 'open
 """
 REMAINING = """
 SELECT (SELECT count(*) FROM pg_subscription), (SELECT count(*) FROM pg_foreign_server), (SELECT count(*) FROM cron.job),
-       (SELECT count(*) FROM pglogical.node), (SELECT count(*) FROM pg_replication_slots), (SELECT count(*) FROM pg_publication)
+       (SELECT count(*) FROM pg_replication_slots), (SELECT count(*) FROM pg_publication)
 """
 
 
@@ -280,14 +283,17 @@ def test_the_copy_lacks_whatever_could_act_outside_it(tmp_path):
         assert "lacks extensions of shop.db (pageinspect)" in refusal(fleet, *command(tmp_path))
         source.sql("DROP EXTENSION pageinspect; ALTER ROLE app SUPERUSER")
         assert "permission denied" in refusal(fleet, *command(tmp_path, "SELECT FROM pg_authid"))
+        assert "loaded by app" in refusal(fleet, *command(tmp_path, FAILS_IN_TARGET))
 
         report = json.loads(fleet.cli(*command(tmp_path), "--json").stdout)
 
         assert {"subscription feed", "server billing", "view public.unpaid", "extension pg_cron"} <= set(report["left_out"])
-        assert not report["warnings"] and target.sql(REMAINING) == "0|0|0|0|0|0"
+        assert target.sql(REMAINING) == "0|0|0|0|0"
+        has_scheduler = target.sql("SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'pg_cron launcher'") == "1"
+        assert has_scheduler or "fleet restart" in report["warnings"][0]
         assert staging(fleet, COUNTS) == MASKED and staging(fleet, "SELECT DISTINCT note FROM customers") == [("kept",)]
         assert staging(fleet, "SELECT earth() > 0") == [(True,)]
-        assert source.sql(REMAINING) == "1|1|1|1|1|1"
+        assert source.sql(REMAINING) == "1|1|1|1|1"
         assert traces(fleet, TARGET, SECRET) == []
 
 

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
+from loggos.base.retrying import poll
 from loggos.databases.postgres.access.privileges import GRANT_MISSING
 from loggos.databases.postgres.copying.connection import Connection, SqlError
 from loggos.databases.postgres.copying.job import Job
@@ -40,14 +41,17 @@ _RESTORE: Final = ("--exit-on-error", "--no-owner", "--no-tablespaces", f"--dbna
 # Lines of `pg_restore --list`. Only the owner of an extension or a schema may comment on it.
 _SCHEMA_ENTRY: Final = re.compile(r"\d+; \d+ \d+ SCHEMA ")
 _FOREIGN_COMMENT: Final = re.compile(r"\d+; \d+ \d+ COMMENT - (EXTENSION |SCHEMA public )")
-# These extensions start workers, which connect to the database by its name. They are created after the exchange.
-_LATE_EXTENSIONS: Final = ("pg_cron", "pglogical")
-# A remedy for each thing that keeps the application's database from being renamed or dropped.
+_CRON: Final = "pg_cron"  # It can be created only in the database that its settings name, and so only after the exchange.
+_CRON_RESTART_S: Final = 3  # PostgreSQL starts its scheduler again after 1 s, unless that has exited without an error.
+_HAS_SCHEDULER: Final = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'pg_cron launcher')"
+# A remedy for each thing that keeps the application's database from being renamed or dropped. DROP DATABASE waits for an answer
+# from every process, which the supervisor of pglogical 2.4.2 never gives.
 _OBSTACLES: Final = f"""
 SELECT format('commit or roll back the prepared transaction %L', gid) FROM pg_prepared_xacts WHERE database = '{DATABASE}'
 UNION ALL SELECT format('drop the replication slot %I', slot_name) FROM pg_replication_slots WHERE database = '{DATABASE}'
 UNION ALL SELECT format('drop the subscription %I', subname) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
 WHERE datname = '{DATABASE}'
+UNION ALL SELECT 'remove pglogical from shared_preload_libraries' WHERE current_setting('shared_preload_libraries') ~ 'pglogical'
 """
 _TRUSTED: Final = """
 SELECT name FROM pg_available_extensions JOIN pg_available_extension_versions USING (name)
@@ -168,7 +172,7 @@ class Target:
         with Connection(self._server.libpq(INCOMING)) as superuser:
             superuser.rows("SET search_path = public")
             for name in self._job.extensions:
-                if name not in _LATE_EXTENSIONS:
+                if name != _CRON:
                     superuser.rows(f'CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE')
         self._server.sql(GRANT_CONFIGURATION + GRANT_MISSING, CREATE_S, INCOMING)
         return int(self._superuser.value("SELECT pg_database_size(%s)", INCOMING))
@@ -190,11 +194,15 @@ class Target:
         except SqlError as error:
             raise UnknownOutcomeError(f"the connection was lost during the last step: {error}") from None
 
-    def add_late_extensions(self) -> list[str]:
-        """After the exchange, create the remaining extensions of the fleet file. Return a warning for each failure."""
-        failures = create_extensions(self._server, [name for name in self._job.extensions if name in _LATE_EXTENSIONS])
-        remedy = f"Run `loggos fleet restart {self._job.target}`."
-        return [f'The extension "{name}" cannot be created: {reason}. {remedy}' for name, reason in failures.items()]
+    def resume_cron(self) -> list[str]:
+        """After the exchange, create pg_cron if the fleet file lists it. Return a warning if it does not work."""
+        if _CRON not in self._job.extensions:
+            return []
+        is_working = False
+        with suppress(DatabaseError):
+            is_created = not create_extensions(self._server, [_CRON])
+            is_working = is_created and poll(lambda: self._superuser.value(_HAS_SCHEDULER), _CRON_RESTART_S, pause_s=0.2)
+        return [] if is_working else [f"pg_cron runs no jobs until you run `loggos fleet restart {self._job.target}`"]
 
     def _restore(self, *options: str, entries: list[str] | None = None) -> None:
         """Load a part of the schema's dump: all that `options` select, or only these `entries` of its list."""

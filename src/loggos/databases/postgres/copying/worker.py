@@ -92,7 +92,7 @@ def _copy(job: Job, script: str | None) -> CopyReport:
         size_bytes = target.complete(progress)
         progress("replacing the data")
         target.exchange()
-        return CopyReport(size_bytes=size_bytes, left_out=tuple(left_out), warnings=tuple(target.add_late_extensions()))
+        return CopyReport(size_bytes=size_bytes, left_out=tuple(left_out), warnings=tuple(target.resume_cron()))
 
 
 def _keep_reserve(job: Job) -> None:
