@@ -13,6 +13,7 @@ import psutil
 import psycopg
 import pytest
 
+from loggos.client.admin_api import AdminError
 from loggos.databases.postgres.copying.leftovers import HAS_LEFTOVERS
 from loggos.fleet.runner.layout import Layout
 from tests.databases.postgres.kit import NEW, OLD, SHOP, apply, needs_postgres, needs_two_versions, query, url_of
@@ -96,7 +97,11 @@ def copying(fleet, words, step):
 
 def copy_tasks(fleet):
     names = [each["name"] for each in fleet.call("fleet.list")["workloads"] if each["name"].startswith(f"{SOURCE}-exec-")]
-    return [task for name in names for task in fleet.tasks(name) if task["pid"] and task["state"] != "ended"]
+    tasks = []
+    for name in names:
+        with suppress(AdminError):  # The copy has ended since the listing.
+            tasks += [task for task in fleet.tasks(name) if task["pid"] and task["state"] != "ended"]
+    return tasks
 
 
 def scratch_servers(fleet):
