@@ -45,6 +45,7 @@ jobs:
           - guests-firewall
           - guests-tutorial
           - guests-setup
+          - guests-packages
           - guests-upgrade
           - others
           - properties

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from loggos.base.system_packages import install_advice, is_package_name
+from loggos.base.system_packages import install_advice, is_package_name, missing_packages
 from loggos.machines.systemd.versions import VERSIONS
 
 
@@ -28,3 +28,11 @@ def test_the_advice_suits_the_way_in_which_the_node_was_installed(tmp_path):
     assert install_advice("nodejs", "npm", code=by_hand, apt=apt) == "run `sudo apt install nodejs npm` on every node"
     assert install_advice("git", code=by_setup, apt=no_apt) == "install what Debian calls git on every node"
     assert install_advice("git", without_apt="use dnf", apt=no_apt) == "use dnf"
+
+
+def test_only_a_fully_installed_package_counts(tmp_path):
+    states = {"held": "hold ok installed", "removed": "deinstall ok config-files", "cut": "install reinstreq half-installed"}
+    states["git"] = "install ok installed"
+    (tmp_path / "status").write_text("".join(f"Package: {name}\nEssential: no\nStatus: {states[name]}\n\n" for name in states))
+    assert missing_packages([*states, "gi"], str(tmp_path / "status")) == ["removed", "cut", "gi"]
+    assert missing_packages(["git"], str(tmp_path / "absent")) is None

@@ -15,6 +15,7 @@ from loggos.fleet.runner.isolation.policy import OLD_RUNNER, TURNED_OFF
 from loggos.machines.doctor import clocks, ports, programs, resources
 from loggos.machines.doctor.exposure import Listener, judge_exposure
 from loggos.machines.doctor.isolation import check_isolation
+from loggos.machines.doctor.packages import judge_packages
 from loggos.machines.doctor.subject import Subject, find_subject
 from loggos.machines.firewall.state import TURN_ON, FirewallState
 from loggos.machines.node_files import NodeFiles
@@ -162,3 +163,11 @@ def test_a_mistyped_configuration_is_not_taken_for_a_machine_without_a_node(tmp_
 def test_the_node_is_looked_for_in_the_directory_of_the_variable(tmp_path):
     with variables(LOGGOS_NODE_DIR=str(tmp_path / "elsewhere")), pytest.raises(ConfigError, match="elsewhere"):
         find_subject(None, None, None, None)
+
+
+def test_a_machine_has_the_clusters_packages_only_if_its_node_says_so():
+    pages = {node: {"remembered": ["git"], "missing": missing} for node, missing in enumerate(([], ["git"], None), 1)}
+    pages |= {4: {}, 5: {"remembered": [], "missing": []}}
+    found = list(judge_packages(["git"], pages))
+    assert [each.verdict for each in found] == ["warning", "unknown", "unknown", "unknown", "ok"]
+    assert "node 2 lacks git" in found[0].evidence and found[-1].evidence == "Node 1 has git"

@@ -37,7 +37,7 @@ PAGE_CALLERS = {
     "nobody": "/health /health/streams /health/files /live",
     "user": "/problems /databases",
     "monitor": "/ /metrics /status /why/",
-    "admin": "/clock /digest /directory /commands /commands/",
+    "admin": "/clock /packages /digest /directory /commands /commands/",
 }
 COMMAND_CALLERS = {
     "nobody": "ruok isro is_read_only srvr server_stats",

@@ -1,4 +1,4 @@
-"""The state machine of operational settings: alert receivers, silences, backup schedules, and the results of both.
+"""The state machine of operational settings: alert receivers, silences, backup schedules, their results, and packages.
 
 A row has a kind, a name, a JSON value, and optionally a sealed value. The state machine interprets neither. Sealed values use the
 keys of the fleet's secrets under names that no secret can have, so no task can receive one (docs/decisions/monitoring.md).

@@ -89,8 +89,10 @@ def test_a_library_counts_once_it_is_installed_and_is_not_loaded(tmp_path):
 
 
 def test_a_machine_without_postgresql_names_the_package(tmp_path):
+    (tmp_path / "usr/bin").mkdir(parents=True)
+    (tmp_path / "usr/bin/apt-get").touch()
     (lack,) = examine_below(tmp_path, database()).lacks
-    assert "`apt install postgresql`" in lack.reason
+    assert "`sudo apt install postgresql`" in lack.reason
 
 
 def test_a_managed_setting_from_another_client_never_reaches_postgresql(tmp_path):

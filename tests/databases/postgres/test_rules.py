@@ -108,13 +108,15 @@ def test_an_unready_database_gets_no_advice_about_ports(world):
 
 
 def test_a_missing_version_names_its_package(tmp_path):
-    with pytest.raises(DatabaseError, match="`apt install postgresql`"):
+    (tmp_path / "usr/bin").mkdir(parents=True)
+    (tmp_path / "usr/bin/apt-get").touch()
+    with pytest.raises(DatabaseError, match="`sudo apt install postgresql`"):
         find_programs(0, tmp_path)
     for folder in "usr/lib/postgresql/15/bin", "usr/pgsql-17/bin":
         (tmp_path / folder).mkdir(parents=True)
         (tmp_path / folder / "postgres").touch()
     assert find_programs(0, tmp_path) == tmp_path / "usr/pgsql-17/bin"
-    with pytest.raises(DatabaseError, match="only 15, 17: run `apt install postgresql-16`"):
+    with pytest.raises(DatabaseError, match="only 15, 17: run `sudo apt install postgresql-16`"):
         find_programs(16, tmp_path)
 
 

@@ -70,4 +70,4 @@ def test_a_missing_program_is_named_with_its_package(fleet, tmp_path, name):
     why = fleet.cli("fleet", "why", name, check=False)
     assert applied.returncode == 1
     for output in (applied.stdout + applied.stderr, why.stdout):
-        assert "npm was not found: install Node.js (`apt install nodejs npm`" in " ".join(output.split())
+        assert "npm was not found: run `sudo apt install nodejs npm` on every node" in " ".join(output.split())

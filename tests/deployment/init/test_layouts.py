@@ -125,7 +125,7 @@ def test_a_broken_package_file_is_named(tmp_path):
     [
         ("/bin/sh: 1: npm: not found\n", "apt install nodejs npm"),
         ("bash: line 1: go: command not found", "go.dev"),
-        ("/usr/bin/env: \u2018node\u2019: No such file or directory", "node was not found: install Node.js"),
+        ("/usr/bin/env: \u2018node\u2019: No such file or directory", "Node.js from nodejs.org"),
         ("error: command 'x86_64-linux-gnu-gcc' failed: No such file or directory", "build-essential"),
         ("Error: pg_config executable not found.", "libpq-dev"),
         ("sh: 1: vite: not found\nnpm error", "vite was not found"),

@@ -32,7 +32,7 @@ def reason(examination):
 
 def test_a_program_counts_as_soon_as_it_is_installed(examine, tmp_path):
     file = tmp_path / "bin/ffmpeg"
-    assert "ffmpeg was not found: install it (`apt install ffmpeg`)" in reason(examine(Program("ffmpeg", is_for_shell=True)))
+    assert "ffmpeg was not found: run `sudo apt install ffmpeg`" in reason(examine(Program("ffmpeg", is_for_shell=True)))
     assert "was not found" in reason(examine(Program(str(file))))
     file.touch()
     assert "is not executable" in reason(examine(Program(str(file))))

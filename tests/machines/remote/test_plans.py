@@ -10,7 +10,7 @@ from loggos.machines.remote import upgrade
 from loggos.machines.remote.facts import Facts, Node, check_one_cluster, parse_facts
 from loggos.machines.remote.machine import RemoteError
 from loggos.machines.remote.setup import start_nodes
-from loggos.machines.remote.setup_plan import Role, SetupRequest, describe, plan_setup
+from loggos.machines.remote.setup_plan import Role, SetupRequest, describe, plan_setup, with_packages
 from loggos.machines.remote.wheel import Wheel
 
 WHEEL = Wheel("0.25.0", b"")
@@ -227,14 +227,14 @@ class Recorded:
         self.arguments += arguments
         self.secrets |= secrets or {}
 
-    def result(self, *arguments):
-        return {"address": "a:8080", "token": "token"}
+    def result(self, *arguments, secrets=None):
+        return {"address": "a:8080", "token": "token", "packages": []}
 
 
 def started(options, *facts, kind=Recorded):
     request = options.request({})
     machines = [kind() for _ in facts]
-    start_nodes(dict(zip(machines, plan_setup(facts, request, "0.25.0"), strict=True)), request)
+    start_nodes(dict(zip(machines, plan_setup(facts, request, "0.25.0"), strict=True)), request, frozenset())
     return machines
 
 
@@ -261,8 +261,8 @@ def test_a_failed_join_at_a_private_address_names_the_way_out(host, is_private):
         def run(self, what, *arguments, secrets=None):
             raise RemoteError(f"cannot {what}")
 
-        def result(self, *arguments):
-            return {"address": f"{host}:8080", "token": "token"}
+        def result(self, *arguments, secrets=None):
+            return {"address": f"{host}:8080", "token": "token", "packages": []}
 
     with pytest.raises(RemoteError, match="cannot join the cluster") as raised:
         started(ClusterOptions(), member("a", 1), fresh("b"), kind=Unreachable)
@@ -292,3 +292,31 @@ def test_the_password_in_the_url_of_a_restore_is_no_argument_on_the_machine(sche
     (machine,) = started(ClusterOptions(restore=f"{scheme}://me:sword@fish@host:2222/b"), fresh("a"))
     assert f"--restore={scheme}://me@host:2222/b" in machine.arguments
     assert machine.secrets == {f"FSSPEC_{scheme.upper()}_PASSWORD": "sword@fish"}
+
+
+def test_the_plan_names_the_packages_that_each_machine_lacks():
+    request = ClusterOptions(package=["git, ffmpeg"], forget_package=["curl"]).request({})
+    wanted = request.wanted(frozenset({"curl", "make"}))
+    machines = [member("a", 1, debian_packages=wanted), member("b", 2, debian_packages=frozenset({"git"}))]
+    plans = [with_packages(plan, wanted) for plan in plan_setup(machines, request, "0.25.0")]
+    assert [plan.changes_nothing for plan in plans] == [True, False]
+    lines = describe(plans, request, WHEEL)
+    assert "  install the further packages ffmpeg, make" in lines
+    assert "The cluster will forget curl. Nothing is uninstalled." in lines
+
+
+@pytest.mark.parametrize(
+    "options", [{"package": ["git-"]}, {"forget_package": [""]}, {"package": ["git"], "forget_package": ["git"]}]
+)
+def test_a_wrong_package_is_refused_before_any_machine_is_asked(options):
+    with pytest.raises(ConfigError, match="package"):
+        ClusterOptions(**options).request({})
+
+
+def test_a_package_of_a_cluster_that_was_down_is_installed_before_a_join_unless_it_is_no_name():
+    class Remembering(Recorded):
+        def result(self, *arguments, secrets=None):
+            return super().result() | {"packages": ["git", "--allow-unauthenticated", "openssh-server-"]}
+
+    _, joining = started(ClusterOptions(), member("a", 1, unit="", is_running=False), fresh("b"), kind=Remembering)
+    assert " ".join(joining.arguments) == "check_further_packages git install_further_packages git start_node join a:8080"

@@ -28,6 +28,7 @@ from loggos.databases.postgres.health.statements import with_library
 from loggos.databases.postgres.instance.configuration import tunable_settings
 from loggos.databases.postgres.instance.instance import Instance
 from loggos.databases.postgres.instance.modules import installed_libraries, library_names, missing_modules, not_preloaded
+from loggos.databases.postgres.instance.packages import module_advice
 from loggos.databases.postgres.instance.programs import DatabaseError, UnavailableError, find_programs, installed_versions, run
 from loggos.databases.postgres.pool.program import find_pgbouncer
 from loggos.fleet.agent.needs import Examination, Lack
@@ -73,10 +74,10 @@ def examine_below(root: Path, spec: WorkloadSpec) -> Examination:
         return Examination((Lack(str(error), "version" if postgres.version else ""),))
     version = postgres.version or max(installed_versions(root))
     extensions, libraries = missing_modules(programs, postgres)
-    advice = "install its package on every node, or remove it"
-    lacks = [Lack(f'PostgreSQL {version} has no extension "{name}": {advice}', "extensions") for name in extensions]
+    advice = {name: f"{module_advice([name], version)}, or remove it" for name in (*extensions, *(each for _, each in libraries))}
+    lacks = [Lack(f'PostgreSQL {version} has no extension "{name}": {advice[name]}', "extensions") for name in extensions]
     for setting, name in libraries:
-        lacks.append(Lack(f'PostgreSQL {version} has no library "{name}" for {setting}: {advice}', "settings"))
+        lacks.append(Lack(f'PostgreSQL {version} has no library "{name}" for {setting}: {advice[name]}', "settings"))
     for name in not_preloaded(postgres):
         reason = f'"{name}" works only if PostgreSQL loads it at its start: add it to settings.shared_preload_libraries'
         lacks.append(Lack(reason, "extensions" if name in postgres.extensions else "settings"))

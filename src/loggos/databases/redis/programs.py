@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from loggos.base.system_packages import install_advice
 from loggos.databases.redis.connection import Connection, RedisError
 
 _FOLDERS: Final = "/usr/local/bin:/usr/bin:/opt/homebrew/bin"
@@ -29,10 +30,9 @@ def find_server() -> str:
     for name in "redis-server", "valkey-server":
         if found := shutil.which(name, path=_FOLDERS):
             return found
-    raise RedisError(
-        "this machine has no Redis or Valkey: on every node, run `apt install redis-server`, on RHEL 9 `dnf install redis`, "
-        f"or on Fedora `dnf install valkey`. {_ON_UBUNTU}"
-    )
+    with_dnf = "install one on every node, on RHEL 9 with `dnf install redis`, or on Fedora with `dnf install valkey`"
+    advice = install_advice("redis-server", without_apt=with_dnf)
+    raise RedisError(f"this machine has no Redis or Valkey: {advice}. {_ON_UBUNTU}")
 
 
 def check_version(server: str) -> int:

@@ -15,8 +15,8 @@ from loggos.fleet.fleet_file.values import shown
 from loggos.fleet.rules.secret_variables import variable_problem
 
 _NOT_HANDLED: Final = {
-    "Aptfile": "install its packages on every node",
-    "apt-packages": "install its packages on every node",
+    "Aptfile": "install its packages on every node, as with `loggos setup --package NAME`",
+    "apt-packages": "install its packages on every node, as with `loggos setup --package NAME`",
     ".buildpacks": "install what they provide on every node",
     "heroku.yml": "to run its image in place of the Procfile, move that and fleet.toml away, and run `init` again",
     "nginx.conf.sigil": "the proxy has its settings in [proxy]",

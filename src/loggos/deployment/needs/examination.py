@@ -22,13 +22,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import InputError, LoggosError
+from loggos.base.system_packages import install_advice
 from loggos.databases.kinds import environment_part, needs_part
 from loggos.fleet.agent.needs import Containers, Database, DatabaseTools, Examination, Lack, Need, Program, Python
 from loggos.fleet.fleet_file.values import SHELL
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.layout import Layout
-from loggos.fleet.runner.missing_programs import package_of
+from loggos.fleet.runner.missing_programs import program_advice
 
 if TYPE_CHECKING:
     from loggos.fleet.code.tool import Uv
@@ -96,9 +97,9 @@ class Machine:
             return f'{name} is a command of bash, and not of /bin/sh: write the command as ["bash", "-c", "…"]'
         if not program.is_for_shell and (" " in name or _is_of_shell(name)):
             return f'"{name}" is no program, and no shell reads an array: write the command as one string'
-        if package := package_of(name):
-            return f"{name} was not found: install {package} on every node"
-        return f"{name} was not found: check its spelling, list its package in the requirements, or install it on every node"
+        if advice := program_advice(name):
+            return f"{name} was not found: {advice}"
+        return f"{name} was not found: check its spelling, list its package in the requirements, or {install_advice()}"
 
     def _why_no_tools(self, requirements: Path) -> str:
         from loggos.fleet.code.archive import file_digest
@@ -162,7 +163,7 @@ def _why_not_executable(path: str) -> str:
     try:
         mode = os.stat(path).st_mode
     except (FileNotFoundError, NotADirectoryError):
-        return f"{path} was not found: check its spelling, or install it on every node"
+        return f"{path} was not found: check its spelling, or {install_advice()}"
     is_executable = stat.S_ISREG(mode) and mode & (stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH)
     return "" if is_executable else f"{path} is not executable: name a program, or run `chmod +x` on it on every node"
 

@@ -357,7 +357,7 @@ def _of_ending(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
             kind, advice = _START_FINDINGS[start_failure_of(exit.detail)]
             what = f"It could not start on node {task.node}: {exit.detail.rstrip('.')}."
             missing = missing_program(exit.detail) if kind == "missing_program" else ""
-            if "install" in missing:
+            if ": " in missing:  # it has advice
                 advice = f"The program {missing}."
         case Cause.OUT_OF_MEMORY:
             what = f"It ran out of memory, and was killed at its limit of {spec.resources.memory_mib:,} MiB."

@@ -12,13 +12,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from loggos.base.errors import InputError
+from loggos.base.system_packages import install_advice
 from loggos.fleet.images.namespaces import user_ids
 from loggos.fleet.images.registry import full_reference
 from loggos.fleet.runner.containers import SYSTEM_PATH
 
 # The node's variables that buildah gets. It passes those of an HTTP proxy on to the Dockerfile's commands, as Docker does.
 NODE_VARIABLES: Final = re.compile(r"(?i:(https?|no)_proxy)|SSL_CERT_(FILE|DIR)|CONTAINERS_REGISTRIES_CONF")
-MISSING: Final = "buildah is not installed: install it, as with `apt install buildah`"
+MISSING: Final = f"buildah is not installed: {install_advice('buildah', 'netavark')}"
 # How RUN is confined. A rootless runc accepts that it cannot create cgroups, so the command stays in those of its task.
 _RUNNING: Final = ("--isolation=oci", "--runtime=runc", "--runtime-flag=rootless=true", "--network=host")
 _ONE_USER: Final = (

@@ -6,6 +6,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from loggos.base.system_packages import install_advice
 from loggos.fleet.runner import kernel
 from loggos.fleet.runner.containers import find_runc
 from loggos.fleet.runner.interface import ContainerSupport
@@ -16,7 +17,7 @@ def container_support(has_accounts: bool) -> ContainerSupport:
     if not kernel.IS_LINUX:
         return ContainerSupport("containers need Linux")
     if find_runc() is None:
-        return ContainerSupport("runc is not installed: install it, as with `apt install runc`")
+        return ContainerSupport(f"runc is not installed: {install_advice('runc')}")
     is_root = os.geteuid() == 0
     if is_root and not has_accounts:
         return ContainerSupport("" if _can_unshare(0) else "its runner may not create namespaces, as within a container")

@@ -8,22 +8,24 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from loggos.base.system_packages import install_advice
+
 # Callers search this much of the output's end, since npm prints several lines after the shell's message.
 OUTPUT_BYTES: Final = 4096
-_NODE: Final = "Node.js (`apt install nodejs npm`, or from nodejs.org)"
-_COMPILER: Final = "a compiler (`apt install build-essential`)"
-# By program: the words that complete "PROGRAM was not found: install ... on every node".
+# The Debian packages that provide each well-known program, with what is usually needed beside it.
 _PACKAGES: Final = {
-    **dict.fromkeys(("node", "npm", "npx", "corepack"), _NODE),
-    **{name: f"it (`npm install --global {name}`)" for name in ("pnpm", "yarn", "bun")},
-    **dict.fromkeys(("gcc", "cc", "g++", "c++", "make"), _COMPILER),
-    **dict.fromkeys(("mysql_config", "mariadb_config"), "it (`apt install default-libmysqlclient-dev pkg-config`)"),
-    **{name: f"it (`apt install {name}`)" for name in ("git", "curl", "bash", "ffmpeg", "pkg-config", "cargo", "cmake")},
-    "go": "Go (from go.dev into /usr/local/go, or `apt install golang-go`)",
-    "pg_config": "it (`apt install libpq-dev build-essential python3-dev`)",
-    "curl-config": "it (`apt install libcurl4-openssl-dev libssl-dev`)",
-    "msgfmt": "it (`apt install gettext`)",
+    **dict.fromkeys(("node", "npm", "npx", "corepack"), "nodejs npm"),
+    **dict.fromkeys(("gcc", "cc", "g++", "c++", "make"), "build-essential"),
+    **dict.fromkeys(("mysql_config", "mariadb_config"), "default-libmysqlclient-dev pkg-config"),
+    **{name: name for name in ("git", "curl", "bash", "ffmpeg", "pkg-config", "cargo", "cmake")},
+    "go": "golang-go",
+    "pg_config": "libpq-dev build-essential python3-dev",
+    "curl-config": "libcurl4-openssl-dev libssl-dev",
+    "msgfmt": "gettext",
 }
+_OF_NPM: Final = ("pnpm", "yarn", "bun")
+# Where to get a later version than the distribution's.
+_MAKERS: Final = {"nodejs npm": "Node.js from nodejs.org", "golang-go": "Go from go.dev into /usr/local/go"}
 _NAME: Final = r"([\w.+/-]{1,80})"
 # The messages with which various tools report a missing program. The group of each is the program's name.
 _MESSAGES: Final = (
@@ -42,9 +44,15 @@ _OLD_GO: Final = r"requires go >= (\d[\w.]*) \(running go (\d[\w.]*)"
 _NO_GO_DOWNLOAD: Final = r"(?m)^go: download go(\d[\w.]*)[^:\n]*: (.{1,300})"
 
 
-def package_of(program: str) -> str:
-    """Return the words that complete "install ... on every node" for a well-known program, or ""."""
-    return _PACKAGES.get(program.rpartition("-gnu-")[2], "")  # Python's builds call gcc by names like x86_64-linux-gnu-gcc.
+def program_advice(program: str) -> str:
+    """Return a clause that says how all nodes get a well-known program, or "" for any other."""
+    if program in _OF_NPM:
+        return f"run `npm install --global {program}` on every node"
+    packages = _PACKAGES.get(program.rpartition("-gnu-")[2])  # Python's builds call gcc by names like x86_64-linux-gnu-gcc.
+    if packages is None:
+        return ""
+    advice = install_advice(*packages.split())
+    return f"{advice}, or install {_MAKERS[packages]} on all nodes" if packages in _MAKERS else advice
 
 
 def missing_program(output: str) -> str:
@@ -58,6 +66,6 @@ def missing_program(output: str) -> str:
         return f"Go {needed} is needed, and cannot be downloaded ({reason}): install it on every node"
     names = [name for message in _MESSAGES for name in re.findall(message, output)]
     for name in names:
-        if package := package_of(name):
-            return f"{name} was not found: install {package} on every node"
+        if advice := program_advice(name):
+            return f"{name} was not found: {advice}"
     return f"{names[-1]} was not found" if names else ""

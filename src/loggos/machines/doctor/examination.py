@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from loggos.machines.doctor import clocks, exposure, isolation, ports, programs, resources, visitors
+from loggos.machines.doctor import clocks, exposure, isolation, packages, ports, programs, resources, visitors
 from loggos.machines.doctor.finding import Finding
 from loggos.machines.doctor.subject import Subject, check_node
 
@@ -19,6 +19,7 @@ def examine(subject: Subject, hosts: Sequence[str]) -> Iterator[Finding]:
     yield from programs.check_postgres()
     yield programs.check_redis()
     yield from programs.check_image_tools()
+    yield from packages.check_packages(subject)
     yield resources.check_disk(subject)
     yield from resources.check_open_files(subject)
     yield resources.check_cgroups(subject)

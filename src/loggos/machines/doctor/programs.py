@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from loggos.base.system_packages import install_advice
 from loggos.databases.postgres.instance.programs import DatabaseError, find_programs, installed_versions, run
 from loggos.databases.redis.connection import RedisError
 from loggos.databases.redis.programs import check_version, find_server
@@ -67,7 +68,7 @@ def check_image_tools() -> Iterator[Finding]:
 
 def check_image_tool(name: str, path: str | None, consequence: str) -> Finding:
     """Return whether the program is installed at `path`, and can be run."""
-    remedy = f"If you use them, install it, as with `apt install {name}`"
+    remedy = f"If you use them, {install_advice(name)}"
     if path is None:
         return Finding(name, "warning", f"{consequence}, because {name} is not installed", remedy)
     try:

@@ -71,6 +71,7 @@ class Facts:
     has_any_python: bool = False  # True if it has a Python of any version with which pip can install uv.
     node_python: str = ""  # The minor version of the Python in /opt/loggos, such as "3.11".
     programs: frozenset[str] = frozenset()  # Those of systemd, nft, the databases and the tools for images that it has.
+    debian_packages: frozenset[str] = frozenset()  # Those that are fully installed.
     free_mib: int = 0  # The free space in /opt.
     used_mib: int = 0  # The size of the present installation.
     version: str = ""
@@ -163,6 +164,7 @@ def parse_facts(destination: str, lines: Iterable[str]) -> Facts:
         has_any_python=bool(single["any_python"]),
         node_python=single["node_python"],
         programs=frozenset(values["program"]),
+        debian_packages=frozenset(values["debian_package"]),
         free_mib=int(single["free_mib"] or 0),
         used_mib=int(single["used_mib"] or 0),
         version=packages.get("loggos", ""),

@@ -83,9 +83,9 @@ class RemoteMachine:
             raise self._failed(what, lines[:end])
         return lines[:end]
 
-    def result(self, what: str, step: str, *arguments: str) -> dict[str, Any]:
+    def result(self, what: str, step: str, *arguments: str, secrets: Mapping[str, str] | None = None) -> dict[str, Any]:
         """Like `run`, but return the JSON object that the step prints."""
-        lines = self.run(what, step, *arguments)
+        lines = self.run(what, step, *arguments, secrets=secrets)
         for line in reversed(lines):
             with suppress(ValueError):
                 value = json.loads(line)

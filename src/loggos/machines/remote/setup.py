@@ -2,7 +2,7 @@
 
 Each machine has a `MachinePlan`, which says what it lacks and how it gets a node. `install` works on all machines at once: it
 installs system packages and Loggos, and runs the diagnostic command `loggos doctor`. `start_nodes` then starts one node at a
-time.
+time, each after its machine has the cluster's further packages (packages.py).
 
 `RemoteMachine.run` takes a description for error messages, and then the name and the arguments of a shell function in steps.sh.
 """
@@ -14,6 +14,8 @@ from collections.abc import Mapping, Sequence
 from loggos.base.addresses import split_address
 from loggos.machines.doctor.finding import Finding
 from loggos.machines.host_address import is_public
+from loggos.machines.node_files import AS_REHEARSAL
+from loggos.machines.remote import packages
 from loggos.machines.remote.installing import install_version, with_extras
 from loggos.machines.remote.machine import RemoteError, RemoteMachine, on_all
 from loggos.machines.remote.setup_plan import MachinePlan, Role, SetupRequest
@@ -60,12 +62,29 @@ def show_findings(machine: RemoteMachine, findings: Sequence[Finding]) -> None:
             machine.note(f"{each.verdict} ({each.check}): {each.evidence}. {each.remedy}.")
 
 
-def start_nodes(plans: Plans, request: SetupRequest) -> None:
-    """Give each machine a running node. Raises RemoteError.
+def start_nodes(plans: Plans, request: SetupRequest, remembered: frozenset[str]) -> frozenset[str]:
+    """Give each machine the further packages and a running node. Return the cluster's packages. Raises RemoteError.
 
-    The machine that founds the cluster, and those that already belong to it, go first, because a join needs a quorum.
+    `remembered` are the packages that the cluster was known to remember when the plans were made. The machine that founds the
+    cluster, and those that already belong to it, go first, because a join needs a quorum.
     """
+    machines = list(plans)
     members = [machine for machine, plan in plans.items() if plan.role is not Role.JOIN]
+    for machine in members:
+        if request.restore and plans[machine].role is Role.FOUND and not plans[machine].facts.restored:
+            remembered |= packages.in_backup(machine, request.restore, request.secrets)
+    given = request.wanted(remembered)
+    packages.give(machines, given, request.packages)
+    _start_members(plans, members, request)
+    # A rehearsal accepts no settings.
+    is_rehearsal = request.is_rehearsal or any(plan.facts.restored.endswith(AS_REHEARSAL) for plan in plans.values())
+    remembered = packages.remember(members[0], () if is_rehearsal else request.packages, request.forgotten)
+    packages.give(machines, remembered - given)  # if no node was running before
+    _add_machines(plans, members[0], request)
+    return remembered
+
+
+def _start_members(plans: Plans, members: Sequence[RemoteMachine], request: SetupRequest) -> None:
     for machine in members:
         plan = plans[machine]
         if plan.role is Role.FOUND:
@@ -76,9 +95,12 @@ def start_nodes(plans: Plans, request: SetupRequest) -> None:
         elif plan.role is Role.MOVE:
             machine.note(f"moving its node to {plan.advertise}")
             machine.run("move the node", "move_node", *_node_flags(plan, request))
+
+
+def _add_machines(plans: Plans, member: RemoteMachine, request: SetupRequest) -> None:
     for machine, plan in plans.items():
         if plan.role is Role.JOIN:
-            _join(machine, plan, members[0], request)
+            _join(machine, plan, member, request)
     for machine, plan in plans.items():
         if plan.takes_over:
             machine.note("taking over from the original")

@@ -4,7 +4,7 @@ The plans follow from the user's options and from the `Facts` that were read fro
 nothing is remembered on the user's computer. So after an interruption, repeating the command plans only what is left.
 
 A *member* is a machine that already has a node, and the others are *fresh*. *Extras* are optional dependency groups of Loggos,
-and *additions* are other Python packages that the user has installed beside it.
+and *additions* are other Python packages that the user has installed beside it. *Packages* are Debian's.
 """
 
 from __future__ import annotations
@@ -29,6 +29,8 @@ class SetupRequest:
     name: str = ""  # The cluster's name.
     advertise: str = ""  # The address at which other nodes reach the first machine that is named.
     extras: frozenset[str] = frozenset()
+    packages: frozenset[str] = frozenset()  # To install on all machines, and to remember.
+    forgotten: frozenset[str] = frozenset()  # The packages that the cluster is to forget.
     restore: str = ""  # The location of the backups from which to start the cluster.
     replaces: int = 0  # The id of the node whose place a fresh machine takes, or 0.
     accepts_loss: bool = False  # True if that replacement may go ahead although data is lost.
@@ -38,6 +40,10 @@ class SetupRequest:
     takes_over: bool = False  # True if the restored cluster replaces its original, even if that runs.
     is_rehearsal: bool = False  # True if the restored cluster only tests the backup.
     no_firewall: bool = False  # True if the nodes that are installed get no nftables rules.
+
+    def wanted(self, remembered: frozenset[str]) -> frozenset[str]:
+        """Return the packages that all machines are to have, given those that the cluster remembers."""
+        return (remembered | self.packages) - self.forgotten
 
 
 class Role(Enum):
@@ -60,6 +66,7 @@ class MachinePlan:
     additions: frozenset[str]
     advertise: str = ""  # The host that its node is to advertise, or "" for the present or the detected one.
     takes_over: bool = False  # True if its cluster was restored without --take-over, and has to take over afterwards.
+    packages: frozenset[str] = frozenset()  # Those of --package, now or earlier, that it lacks.
 
     @property
     def installs(self) -> bool:
@@ -67,19 +74,21 @@ class MachinePlan:
         return self.facts.node is None or not self.facts.version
 
     @property
+    def is_serving(self) -> bool:
+        """Whether the machine has a finished node that runs."""
+        return self.role is Role.KEEP and self.facts.is_running
+
+    @property
     def changes_nothing(self) -> bool:
         """Whether the machine and its cluster already are as the request wants them."""
-        return self.role is Role.KEEP and not self.extras and not self.takes_over
+        return self.role is Role.KEEP and not self.extras and not self.takes_over and not self.packages
 
 
 def plan_setup(machines: Sequence[Facts], request: SetupRequest, version: str) -> list[MachinePlan]:
     """Return a plan for each machine, so that all end as nodes of one cluster with Loggos `version`. Raises ConfigError."""
     members = [each for each in machines if each.node is not None]
     _check_request(request, members, fresh=len(machines) - len(members))
-    for member in members:
-        if member.version not in ("", version):
-            advice = "run `loggos upgrade` first, or install that version on this computer"
-            raise ConfigError(f"{member.destination} has Loggos {member.version}, and this is {version}: {advice}")
+    check_versions(members, version)
     # A fresh machine gets every extra and addition that any member has, so that all machines can run the same work.
     extras = request.extras.union(*(each.extras for each in members))
     additions = frozenset[str]().union(*(each.additions for each in members))
@@ -96,6 +105,19 @@ def plan_setup(machines: Sequence[Facts], request: SetupRequest, version: str) -
     plans[0] = _with_address(plans[0], request.advertise, len(members))
     _check_firewall(plans, request)
     return plans
+
+
+def check_versions(members: Sequence[Facts], version: str) -> None:
+    """Raise ConfigError if a machine has another Loggos than `version`."""
+    for member in members:
+        if member.version not in ("", version):
+            advice = "run `loggos upgrade` first, or install that version on this computer"
+            raise ConfigError(f"{member.destination} has Loggos {member.version}, and this is {version}: {advice}")
+
+
+def with_packages(plan: MachinePlan, wanted: frozenset[str]) -> MachinePlan:
+    """Return a plan that also installs those of the `wanted` packages that its machine lacks."""
+    return replace(plan, packages=wanted - plan.facts.debian_packages)
 
 
 def _with_address(plan: MachinePlan, host: str, members: int) -> MachinePlan:
@@ -189,7 +211,17 @@ def describe(plans: Sequence[MachinePlan], request: SetupRequest, wheel: Wheel) 
     for plan in plans:
         lines.append(f"{plan.facts.destination} ({plan.facts.system})")
         lines += [f"  {action}" for action in _actions(plan, request, wheel.version)]
-    return [*lines, *_caveats(plans, request, wheel)]
+    if request.restore and any(plan.role is Role.FOUND for plan in plans):
+        lines.append("Each machine also gets the packages that the backup remembers.")
+    return [*lines, *describe_memory(request), *_caveats(plans, request, wheel)]
+
+
+def describe_memory(request: SetupRequest) -> Iterator[str]:
+    """Yield the changes to the packages that the cluster remembers."""
+    if request.packages:
+        yield f"The cluster will remember {', '.join(sorted(request.packages))}, for the machines that `loggos setup` adds later."
+    if request.forgotten:
+        yield f"The cluster will forget {', '.join(sorted(request.forgotten))}. Nothing is uninstalled."
 
 
 def _caveats(plans: Sequence[MachinePlan], request: SetupRequest, wheel: Wheel) -> Iterator[str]:
@@ -228,6 +260,8 @@ def _actions(plan: MachinePlan, request: SetupRequest, version: str) -> list[str
         actions.append(f"install {', '.join([loggos, *sorted(plan.additions)])}")
     elif plan.extras:
         actions.append(f"install {with_extras('loggos', plan.extras)}")
+    if plan.packages:
+        actions.append(f"install the further packages {', '.join(sorted(plan.packages))}")
     actions.append(_node_action(plan, request))
     if plan.advertise:
         actions.append(f"advertise {plan.advertise}")

@@ -10,12 +10,14 @@ VERSIONS=/opt/loggos-versions
 FORMER=$VERSIONS/former
 UNFINISHED=$VERSIONS/unfinished # names the action, init, join or move, that has yet to succeed
 PACKAGES=$VERSIONS/packages # names the packages whose installation has yet to succeed
+ARRIVING=$VERSIONS/arriving # names the packages that apt is adding for --package, with their dependencies
+POLICY=/usr/sbin/policy-rc.d # says whether a package may start its service
+POLICY_LINK=/run/loggos-policy-rc.d
 RESTORE_FLAGS=$VERSIONS/restore-flags # has the arguments that gave the machine its node, one on each line
 PYTHON=3.14 # as in facts.py
 PYTHONS=/opt/loggos-python # has uv, and the Python that it has installed
 LOCK=/run/loggos-setup.lock
 UNIT=/etc/systemd/system/loggos.service
-UNIT_FILES='s,^(/usr)?/lib/systemd/system/([^/@]+\.(service|socket))$,\2,p' # for sed, which prints the names of units
 
 # Runs one step at a time, and to its end, also if the connection is lost: the second `cat` then takes the output.
 run_step() {
@@ -121,6 +123,7 @@ inspect() {
     has pgbouncer && fact program pgbouncer
     has redis-server && fact program redis-server
     { has postgres || ls /usr/lib/postgresql/*/bin/postgres >/dev/null; } && fact program postgres
+    installed_packages | sed 's/^/fact debian_package /'
     inspect_installation
     inspect_node
     return 0
@@ -156,6 +159,7 @@ inspect_node() {
     prefixed "fact ca" "$directory/secrets/ca.pem"
 }
 
+installed_packages() { dpkg-query --show --showformat='${db:Status-Status} ${Package}\n' | sed -n 's/^installed //p'; }
 fact() { printf 'fact %s %s\n' "$1" "$2"; }
 # Unlike sed, awk ends the last line of a file that has no final newline.
 prefixed() { awk -v prefix="$1" '{ print prefix, $0 }' "$2"; }
@@ -163,6 +167,7 @@ prefixed() { awk -v prefix="$1" '{ print prefix, $0 }' "$2"; }
 # A failed check is a result, and no failure of this step.
 doctor() { loggos doctor --json || test $? = 1; }
 members() { loggos members "$@" --config-dir "$(config_directory)" --json; }
+cluster_packages() { "$CURRENT/bin/python" -P -m loggos.cli.packages --config-dir "$(config_directory)" "$@"; }
 admin_profile() { prefixed profile "$(config_directory)/admin.profile" 2>/dev/null || true; }
 
 # --- installing ------------------------------------------------------------------------------------------------------------------
@@ -184,9 +189,11 @@ apt_install() { when_unlocked apt-get -q -y -o Dpkg::Options::=--force-confdef -
 
 # Stops and disables the services and sockets of packages. Templates have no state of their own.
 disable_services() {
-    for unit in $(dpkg-query --listfiles "$@" 2>/dev/null | sed -En "$UNIT_FILES" | sort -u); do
+    names='s,^(/usr)?/lib/systemd/system/([^/@]+\.(service|socket))$,\2,p; s,^/etc/init\.d/([^/@]+)$,\1.service,p'
+    for unit in $(dpkg-query --listfiles "$@" 2>/dev/null | sed -En "$names" | sort -u); do
         if test "$(systemctl is-enabled "$unit" 2>/dev/null)" = enabled || systemctl is-active --quiet "$unit"; then
             systemctl disable --quiet --now "$unit"
+            echo "$unit"
         fi
     done
 }
@@ -224,6 +231,83 @@ install_packages() {
         esac
     done
     rm "$PACKAGES"
+}
+
+# Prints those of the packages that are not fully installed.
+lacking() {
+    installed=$(installed_packages 2>/dev/null)
+    for package; do
+        echo "$installed" | grep -qxF -- "$package" || echo "$package"
+    done
+}
+
+# Without Pattern-Only, apt takes an unknown name with a dot or a plus for a regular expression.
+apt_add() { apt_install -o APT::Cmd::Pattern-Only=true -o Dpkg::Use-Pty=0 --no-install-recommends --no-remove "$@"; }
+
+# Fails unless apt could install the packages of --package. The names are valid ones, so the shell may split lists of them.
+check_further_packages() {
+    export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+    if ! has apt-get; then
+        echo "this machine has no apt: install what Debian calls $* yourself, and start its node with \`loggos join\`"
+        return 1
+    fi
+    if test -e "$ARRIVING"; then settle_arrivals; fi
+    # shellcheck disable=SC2046
+    set -- $(lacking "$@")
+    test $# != 0 || return 0
+    when_unlocked apt-get -q update
+    for package; do
+        # This also rejects a virtual package, and "git+", which to apt means "install git".
+        if ! apt-cache -o APT::Cmd::Pattern-Only=true show "$package" 2>/dev/null | grep -qxF "Package: $package"; then
+            echo "apt has no package $package on this machine: look for its name with \`apt search\`, or add its repository"
+            case $package in
+            postgresql-*) echo "postgresql.org/download has a repository with further versions and extensions of PostgreSQL" ;;
+            esac
+            return 1
+        fi
+    done
+    apt_add --simulate "$@"
+}
+
+# Installs the packages of --package for their programs, so their services neither start nor stay enabled.
+install_further_packages() {
+    export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+    # shellcheck disable=SC2046
+    set -- $(lacking "$@")
+    test $# != 0 || return 0
+    note "installing $*"
+    apt_add --simulate "$@"
+    mkdir -p "$VERSIONS"
+    # An upgrade has the present version in brackets before the parenthesis.
+    echo "$output" | sed -n 's/^Inst \([^ ]*\) (.*/\1/p' >"$ARRIVING"
+    sync -f "$VERSIONS"
+    forbid_services
+    code=0
+    apt_add "$@" || code=$?
+    settle_arrivals
+    return "$code"
+}
+
+# The link leads through /run, so that it has no effect after a power cut. A policy of the machine's owner stays in force.
+forbid_services() {
+    printf '#!/bin/sh\nexit 101\n' >"$VERSIONS/policy-rc.d"
+    chmod +x "$VERSIONS/policy-rc.d"
+    ln -sfn "$VERSIONS/policy-rc.d" "$POLICY_LINK"
+    test -e "$POLICY" || test -L "$POLICY" || ln -s "$POLICY_LINK" "$POLICY"
+}
+
+# Ends an installation, also one that has failed or was interrupted. A half-installed package would fail every later run of apt.
+# shellcheck disable=SC2046,SC2086
+settle_arrivals() {
+    forbid_services
+    arrivals=$(cat "$ARRIVING")
+    when_unlocked dpkg --force-confdef --force-confold --configure -a >/dev/null || true
+    broken=$(lacking $arrivals)
+    test -z "$broken" || when_unlocked dpkg --remove --force-remove-reinstreq $broken || true
+    if test "$(readlink "$POLICY")" = "$POLICY_LINK"; then rm "$POLICY"; fi
+    disabled=$(disable_services $arrivals)
+    test -z "$disabled" || note "these units stay off, unless you run \`systemctl enable --now\` for them:" $disabled
+    rm "$ARRIVING"
 }
 
 # The mark makes the next run replace what a power cut has left.

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Final
 from urllib.parse import unquote
 
+from loggos.base.system_packages import SETTING_KIND, missing_packages
 from loggos.node.http_server import HttpRequest, HttpResponse, Page
 from loggos.server.admin import zookeeper_commands
 from loggos.server.admin.directory import describe_nodes
@@ -62,6 +63,7 @@ def admin_pages(node: RunningNode) -> dict[str, Page]:
         "/status": _json(node.status),
         "/directory": _json(partial(describe_nodes, node)),
         "/clock": _json(lambda: {"wall_ms": node.env.clock.wall_ms()}),
+        "/packages": _json(partial(_describe_packages, node)),
         "/digest": _json(node.scrub),
         "/health": health,
         **{f"/health/{name}": partial(child_health, process) for name, process in node.served.items()},
@@ -70,6 +72,12 @@ def admin_pages(node: RunningNode) -> dict[str, Page]:
         zookeeper_commands.COMMANDS_PATH: commands,
         zookeeper_commands.COMMANDS_PATH.rstrip("/"): lambda _: zookeeper_commands.listing(),
     }
+
+
+def _describe_packages(node: RunningNode) -> dict[str, Any]:
+    """Return the Debian packages that the cluster remembers, and those that this machine lacks, for `loggos doctor`."""
+    remembered = [row.name for row in node.settings.machine.of(SETTING_KIND)]
+    return {"remembered": remembered, "missing": missing_packages(remembered) if remembered else []}
 
 
 def _json(read: Callable[[], Mapping[str, object]]) -> Page:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.databases.postgres.imports.dump_source import PREAMBLE
 from loggos.databases.postgres.imports.dump_text import decoded, name_of, pattern
+from loggos.databases.postgres.instance.packages import module_advice
 from loggos.databases.postgres.instance.programs import DatabaseError
 
 if TYPE_CHECKING:
@@ -62,6 +63,7 @@ class Omissions:
         self._psql = psql
         self._without = without
         self._available = set(psql.ask("SELECT array_agg(name) FROM pg_catalog.pg_available_extensions"))
+        self._version = int(psql.ask("pg_catalog.current_setting('server_version_num')")) // 10_000
         self._unavailable: list[str] = []  # These extensions are neither installed nor in `without`, so the import will fail.
         self._absent_schemas: list[str] = []  # The dump has rows for these schemas but not their tables, so the import will fail.
         self._exists: dict[bytes, bool] = {}  # This caches whether each table exists.
@@ -157,7 +159,8 @@ class Omissions:
         if self._unavailable:
             raise IncompleteServerError(
                 f"the dump needs extensions that are not installed: {', '.join(self._unavailable)}. "
-                f"Install their packages on every node, or leave them out with {self._option(self._unavailable)}"
+                f"Either {module_advice(self._unavailable, self._version)}, "
+                f"or leave them out with {self._option(self._unavailable)}"
             )
 
     def _option(self, names: list[str]) -> str:

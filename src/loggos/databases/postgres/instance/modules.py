@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from loggos.databases.postgres.imports.collations import REINDEX
+from loggos.databases.postgres.instance.packages import module_advice
 from loggos.databases.postgres.instance.programs import DatabaseError, UnavailableError, run
 from loggos.fleet.managed.postgres.names import DATABASE, OWNER
 
@@ -152,7 +153,7 @@ def with_installed_modules(instance: Instance) -> Instance:
     extensions, libraries = missing_modules(instance.bin, instance.postgres)
     names = (*extensions, *(name for _, name in libraries))
     for name in names:
-        reason = f'this machine\'s PostgreSQL has no extension "{name}": install its package on every node'
+        reason = f'this machine\'s PostgreSQL has no extension "{name}": {module_advice(names, instance.version)}'
         if name in instance.added_modules:
             raise UnavailableError(reason)
         logger.warning("%s", reason)
@@ -187,7 +188,8 @@ def follow_icu(server: Server) -> list[str]:
 
 def module_warnings(instance: Instance, failures: dict[str, str]) -> list[str]:
     """Return a sentence for each module that the instance runs without. `failures` are those of `create_extensions`."""
-    restart = f"Install its package on every node, and run `loggos fleet restart {instance.name}`."
+    install = module_advice(instance.missing_modules, instance.version)
+    restart = f"{install[:1].upper()}{install[1:]}. Then run `loggos fleet restart {instance.name}`."
     retry = "Remove the cause, or remove it from `extensions`."
     failed = {name: f'The extension "{name}" cannot be created: {reason}. {retry}' for name, reason in failures.items()}
     missing = {name: f'The extension "{name}" is not installed. {restart}' for name in instance.missing_modules}

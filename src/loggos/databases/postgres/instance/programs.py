@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from loggos.base.errors import LoggosError
+from loggos.base.system_packages import install_advice
 from loggos.fleet.managed.postgres.rules import VERSION_MIN
 
 # Where Debian, PostgreSQL's own RPMs and Homebrew install each major version, and where other systems install their only one.
@@ -80,14 +81,16 @@ def find_programs(version: int = 0, root: Path = Path("/")) -> Path:
     installed = installed_versions(root)
     if folder := installed.get(version or max(installed, default=0)):
         return folder
+    apt = str(root / "usr/bin/apt-get")
     if version:
         others = f", only {', '.join(map(str, sorted(installed)))}" if installed else ""
+        with_dnf = f"install it on every node, as with `dnf install postgresql{version}-server postgresql{version}-contrib`"
+        advice = install_advice(f"postgresql-{version}", without_apt=with_dnf, apt=apt)
         raise UnavailableError(
-            f"this machine has no PostgreSQL {version}{others}: run `apt install postgresql-{version}` or "
-            f"`dnf install postgresql{version}-server postgresql{version}-contrib` on every node. "
+            f"this machine has no PostgreSQL {version}{others}: {advice}. "
             "If your system lacks that version, first add the repository from postgresql.org/download"
         )
-    raise UnavailableError(  # without a module stream, RHEL 9 installs version 13
-        f"this machine has no PostgreSQL {VERSION_MIN} or later: on every node, run `apt install postgresql`, "
-        "or on RHEL 9 `dnf module install postgresql:16/server` and `dnf install postgresql-contrib`"
-    )
+    # Without a module stream, RHEL 9 installs version 13.
+    on_rhel = "on RHEL 9 with `dnf module install postgresql:16/server` and `dnf install postgresql-contrib`"
+    advice = install_advice("postgresql", without_apt=f"install it on every node, {on_rhel}", apt=apt)
+    raise UnavailableError(f"this machine has no PostgreSQL {VERSION_MIN} or later: {advice}")

@@ -8,6 +8,7 @@ import msgspec
 
 from loggos.backups.capture.rehearsal import is_rehearsal
 from loggos.backups.records.schedule import SCHEDULE, Schedule
+from loggos.base.system_packages import SETTING_KIND as PACKAGE
 from loggos.node.api import ApiError, route_table, serve
 from loggos.node.settings import SettingRow
 from loggos.protocols.api.settings import SETTINGS_LIST, SETTINGS_PUT, SETTINGS_REMOVE, Kind, Name, Setting, Value
@@ -48,6 +49,8 @@ async def put(call: AdminCall, arguments: Value) -> Setting:
     """Store a setting, and return it with the version that this call gave it."""
     if call.principal.task and arguments.kind == SCHEDULE:  # its backups hold the key of the secrets, under its passphrase
         raise ApiError("a task of the fleet cannot set a backup schedule: use the profile of a user", 403)
+    if call.principal.task and arguments.kind == PACKAGE:  # `loggos setup` installs it as root
+        raise ApiError("a task of the fleet cannot add a package to the machines: run `loggos setup --package NAME`", 403)
     replica = call.node.member.replica
     if replica is not None and is_rehearsal(replica.registry):
         raise ApiError("this cluster is a rehearsal, which runs no alerts or schedules: connect to the original cluster")
