@@ -13,4 +13,4 @@ def test_one_command_has_the_packages_of_all_modules_for_the_major_version():
 def test_no_package_is_guessed_for_an_unknown_extension():
     advice = module_advice(["vector", "vektor"], 17)
     assert advice.startswith(install_advice("postgresql-17-pgvector"))
-    assert "vektor, for which Loggos knows no package" in advice and "17-vektor" not in advice
+    assert "for vektor (Loggos knows none" in advice and "17-vektor" not in advice

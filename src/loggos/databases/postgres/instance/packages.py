@@ -38,6 +38,6 @@ def module_advice(names: Iterable[str], version: int) -> str:
     known = dict.fromkeys(_PACKAGES[stem].format(version) for stem in stems if stem in _PACKAGES)
     clauses = [install_advice(*known)] if known else []
     if unknown := [stem for stem in stems if stem not in _PACKAGES]:
-        search = f"check the spelling of {', '.join(unknown)}, for which Loggos knows no package"
-        clauses.append(f"{search}; if `apt search postgresql-{version}-` shows one, {install_advice()}")
+        hint = f"Loggos knows none; Debian's names begin with postgresql-{version}-"
+        clauses.append(f"find a package for {', '.join(unknown)} ({hint}) and {install_advice()}")
     return ", and ".join(clauses)
