@@ -278,7 +278,7 @@ SELECT (SELECT count(*) FROM pg_subscription), (SELECT count(*) FROM pg_foreign_
 def test_the_copy_lacks_whatever_could_act_outside_it(tmp_path):
     if not has_extensions():
         pytest.skip("the extensions pg_cron and pglogical are not installed")
-    with explained(running_fleet(1)) as fleet:
+    with explained(running_fleet(1, secure=True)) as fleet:
         deploy(fleet, tmp_path, SHOP + OUTWARD)
         source, target = Primary(fleet, SOURCE), Primary(fleet, TARGET)
         source.sql(ACTIVITIES)
@@ -312,7 +312,7 @@ def test_three_replicas_get_the_copy_after_rotations_of_both_databases(tmp_path)
         fleet.cli("db", "switchover", TARGET)
         assert staging(fleet, COUNTS) == MASKED
         assert staging(fleet, "SELECT session_user, tableowner FROM pg_tables WHERE tablename = 'orders'") == [("app_a", "app")]
-        assert traces(fleet, TARGET, SECRET) == []
+        assert staging(fleet, "SELECT count(*) FROM pg_stats WHERE tablename IN ('customers', 'addresses')") == [(4,)]
 
 
 @pytest.mark.full

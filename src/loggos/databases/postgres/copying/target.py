@@ -63,6 +63,10 @@ INSERT INTO pg_db_role_setting SELECT incoming.oid, setrole, array_agg(entry)
 FROM pg_db_role_setting JOIN pg_database present ON present.oid = setdatabase, unnest(setconfig) entry, pg_database incoming
 WHERE present.datname = '{DATABASE}' AND incoming.datname = '{INCOMING}' AND entry !~ '^role=' GROUP BY incoming.oid, setrole
 """
+# A bare ANALYZE would log a warning for each catalog that the owner may not analyze. A partitioned table includes its partitions.
+_TABLES: Final = f"""
+SELECT oid::regclass::text FROM pg_class WHERE relowner = '{OWNER}'::regrole AND relkind IN ('r', 'm', 'p') AND NOT relispartition
+"""
 _END_SESSIONS: Final = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname IN ('{DATABASE}', '{INCOMING}')"
 _RENAME: Final = f"ALTER DATABASE {DATABASE} RENAME TO {REPLACED}; ALTER DATABASE {INCOMING} RENAME TO {DATABASE}"
 
@@ -168,7 +172,8 @@ class Target:
         self._restore("--section=post-data", f"--jobs={INDEX_JOBS}")
         progress("analyzing")
         with Connection(self._owner) as owner:
-            owner.rows("ANALYZE")
+            for table in owner.column(_TABLES):
+                owner.rows(f"ANALYZE {table}")
         with Connection(self._server.libpq(INCOMING)) as superuser:
             superuser.rows("SET search_path = public")
             for name in self._job.extensions:
