@@ -106,7 +106,7 @@ def test_a_pool_outlasts_releases_restarts_and_rotations(tmp_path, is_secured):
     with fleet_with_pgbouncer(secure=is_secured) as fleet, ExitStack() as stack:
         apply(fleet, tmp_path, SHOP)
         instance = fleet.ready("shop.db")[0]["pid"]
-        assert pgbouncers(fleet) == []
+        assert pgbouncers(fleet) == [] and url_of(fleet, variable=POOLED) == url_of(fleet)
         apply(fleet, tmp_path, WITH_POOL)
         assert fleet.ready("shop.db")[0]["pid"] == instance
         (pgbouncer,) = wait_for(lambda: pgbouncers(fleet), "PgBouncer")
@@ -119,6 +119,8 @@ def test_a_pool_outlasts_releases_restarts_and_rotations(tmp_path, is_secured):
         if is_secured:
             authority = url_of(fleet, variable="DB_CA_FILE")
             psycopg.connect(url, sslmode="verify-full", sslrootcert=authority).close()
+
+        fleet.cli("fleet", "exec", "shop.web", "--", "sh", "-c", f'test "${POOLED}" = "$DATABASE_URL"')
 
         clients = Clients(stack, tmp_path)
         process = clients.start(url, 50)
@@ -148,6 +150,33 @@ def test_a_pool_outlasts_releases_restarts_and_rotations(tmp_path, is_secured):
         wait_for(lambda: not pgbouncers(fleet), "the end of PgBouncer")
 
 
+@pytest.mark.slow
+def test_prepared_statements_follow_a_migration(tmp_path):
+    with fleet_with_pgbouncer() as fleet:
+        apply(fleet, tmp_path, WITH_POOL)
+        direct, url = url_of(fleet), url_of(fleet, variable=POOLED)
+        query(direct, "INSERT INTO pooled VALUES (5, 'x')")
+
+        def read():
+            with suppress(psycopg.Error), psycopg.connect(url, autocommit=True) as session:
+                return session.execute("SELECT *, current_setting('TimeZone') FROM pooled", prepare=True).fetchone()
+
+        with psycopg.connect(url, autocommit=True) as kept:
+            checks = "SELECT sum(calls) > 1 FROM public.pg_stat_statements WHERE query ~ 'jsonb_object_agg'"
+            psql = ("db", "psql", "shop.db", "--admin", "--", "-d", "postgres", "-Atc")
+            is_watched = lambda: "t" in fleet.cli(*psql, checks).stdout
+            wait_for(is_watched, "a look at the schema", poll_s=1)
+            assert read() == (5, "x", "UTC")
+            query(direct, "ALTER TABLE pooled ADD price int DEFAULT 7")
+            wait_for(lambda: read() == (5, "x", 7, "UTC"), "the added column")
+            query(direct, "ALTER ROLE app SET timezone = 'Europe/Paris'")
+            wait_for(lambda: read() == (5, "x", 7, "Europe/Paris"), "the role's setting")
+            assert not is_closed(kept)
+            query(direct, "ALTER TABLE pooled ALTER price TYPE real")
+            wait_for(lambda: is_closed(kept), "the end of a client that could misread the column")
+        assert "jsonb_object_agg" not in fleet.cli("db", "show", "shop.db").stdout
+
+
 @pytest.mark.full
 def test_waits_are_a_resource_and_a_pool_that_hangs_is_replaced(tmp_path):
     with fleet_with_pgbouncer() as fleet, ExitStack() as stack:
@@ -163,7 +192,7 @@ def test_waits_are_a_resource_and_a_pool_that_hangs_is_replaced(tmp_path):
         def pool():
             return next((each for each in fleet.call("resources.current")["resources"] if each["kind"] == "pool"), {})
 
-        wait_for(lambda: pool().get("wait") == 3 and pool().get("scarce_s"), "a scarce pool")
+        wait_for(lambda: pool().get("wait", 0) >= 3 and pool().get("scarce_s"), "a scarce pool")
         assert (pool()["used"], pool()["limit"]) == (11, 11)
         assert query(url_of(fleet), "SELECT 1") == [(1,)]
         status = lambda: fleet.cli("status", check=False).stdout

@@ -7,6 +7,7 @@ from loggos.databases.postgres.health.connections import freeing_remedy, holders
 from loggos.databases.postgres.instance.programs import DatabaseError
 from loggos.databases.postgres.pool.monitor import Waited, metrics_of
 from loggos.databases.postgres.pool.program import find_pgbouncer
+from loggos.databases.postgres.pool.schema_changes import Schema
 from loggos.fleet.managed.postgres.rules import pool_size
 
 
@@ -25,6 +26,27 @@ def test_only_a_wait_for_a_full_pool_counts():
     assert metrics_of([row(20, 3, 16)], 16, before, Waited(5, 100))["pool_waiting"] == 3  # None of the waits has ended.
     without_primary = metrics_of([row(20, 30, 0), row(0, 0, 0)], 16, before, after)
     assert without_primary == {"pool_clients": 50, "pool_connections": 0, "pool_size": 16, "pool_waiting": 0}
+
+
+INTEGER, REAL, TEXT, LONGER_TEXT = (23, -1), (700, -1), (1043, 14), (1043, 24)
+
+
+@pytest.mark.parametrize(
+    ("tables", "outdates_connections", "outdates_clients"),
+    [
+        ({"t": {1: INTEGER, 2: TEXT}, "further": {1: REAL}}, False, False),
+        ({}, False, False),
+        ({"t": {1: INTEGER, 2: TEXT, 3: REAL}}, True, False),
+        ({"t": {1: INTEGER}}, True, False),
+        ({"t": {1: INTEGER, 2: LONGER_TEXT}}, True, False),
+        ({"t": {1: REAL, 2: TEXT}}, True, True),
+        ({"t": {1: INTEGER, 3: REAL}}, True, True),
+    ],
+)
+def test_only_another_type_disconnects_the_clients(tables, outdates_connections, outdates_clients):
+    former = Schema({"t": {1: INTEGER, 2: TEXT}}, [])
+    present = Schema(tables, [])
+    assert (present.outdates_connections(former), present.outdates_clients(former)) == (outdates_connections, outdates_clients)
 
 
 def holders(**counts):

@@ -79,9 +79,9 @@ def local_volumes(spec: WorkloadSpec) -> tuple[VolumeSpec, ...]:
 
 
 def on_one_machine(spec: WorkloadSpec) -> WorkloadSpec:
-    """Return a specification for a single machine: one instance, the default CPU request, and no placement rules."""
+    """Return a specification for a single machine: one instance, the default CPU request, and no placement rules or pool."""
     resources = replace(spec.resources, cpu_milli=default_spec("").resources.cpu_milli)
-    return replace(spec, count=1, resources=resources, constraints=(), tolerates=(), spread="", queue="")
+    return replace(spec, count=1, resources=resources, constraints=(), tolerates=(), spread="", queue="", has_pool=False)
 
 
 def _stand_in(own_name: str, spec: WorkloadSpec, names: set[str], proxy_port: int) -> WorkloadSpec:

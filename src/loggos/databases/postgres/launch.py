@@ -72,8 +72,8 @@ class DatabaseStep:
         machine = self._agent.machine
         used = (machine.spec_of(row) for row in map(machine.workloads.get, spec.uses) if row)
         databases = {used_spec.name: used_spec for used_spec in used if used_spec.postgres}
-        for name in databases:
-            launch = await self._with_url(name, spec, launch, is_only=len(databases) == 1)
+        for used_spec in databases.values():
+            launch = await self._with_url(used_spec, spec, launch, is_only=len(databases) == 1)
         # A session that was opened on a database also needs PostgreSQL's client programs, and perhaps the superuser's login.
         if spec.session is None:
             return launch
@@ -205,8 +205,9 @@ class DatabaseStep:
                 with suppress(AgentUnreachableError):
                     await self._agent.ask(task.node, ENFORCE, task.id, type(None), ENFORCE_S)
 
-    async def _with_url(self, name: str, spec: WorkloadSpec, launch: Launch, *, is_only: bool) -> Launch:
-        """Add the variables and the CA with which a client connects to the database `name`. `is_only` if it uses no other."""
+    async def _with_url(self, database: WorkloadSpec, spec: WorkloadSpec, launch: Launch, *, is_only: bool) -> Launch:
+        """Add the variables and the CA with which a client connects to a database. `is_only` if it uses no other."""
+        name = database.name
         credentials = await self.credentials(name)
         role = dict(spec.used_roles).get(name, names.OWNER)
         try:
@@ -227,9 +228,7 @@ class DatabaseStep:
             launch = trusting(launch, credentials.authority())
         variables = names.login_variables(prefix, url, login.password, str(authority), is_only=is_only, user=login.user)
         variables["PGAPPNAME"] = client_name(spec, launch.task)
-        machine = self._agent.machine
-        if machine.spec_of(machine.workloads[name]).has_pool:
-            variables |= pooled_variables(name, spec, launch, url, is_only=is_only)
+        variables |= pooled_variables(database, spec, launch, url, is_only=is_only)
         files = {**launch.files, authority.name: credentials.authority().encode()}
         return replace(launch, environment={**variables, **launch.environment}, files=files)
 

@@ -117,4 +117,4 @@ def _variables(tables: FleetTables, spec: WorkloadSpec, given: Mapping[str, Work
         yield from address_variables(variable_prefix(spec, service.name), "", dict.fromkeys(("", *service.ports), 0))
     kinds = list(map(managed_of, used))
     for service, managed in zip(used, kinds, strict=True):
-        yield from managed.client_variables(service, variable_prefix(spec, service.name), is_only=kinds.count(managed) == 1)
+        yield from managed.client_variables(variable_prefix(spec, service.name), is_only=kinds.count(managed) == 1)

@@ -200,7 +200,7 @@ def _addresses(spec: WorkloadSpec, used: Sequence[WorkloadSpec]) -> list[Manifes
             host, port = export_part(managed_of(each)).address(each)
             ports = {"": port}
         values = address_variables(variable_prefix(spec, each.name), host, ports)
-        if each.has_pool:
+        if each.postgres is not None:
             values |= pooled_variables(variable_prefix(spec, each.name), each, spec, is_only=kinds.count(managed_of(each)) == 1)
         variables += [{"name": name, "value": value} for name, value in values.items()]
     return variables

@@ -64,7 +64,7 @@ def _pooler(spec: WorkloadSpec) -> Manifest:
 
 def pooled_variables(prefix: str, spec: WorkloadSpec, client: WorkloadSpec, *, is_only: bool) -> dict[str, str]:
     """Return the variables with a database's pooled address. They refer to those of `login_references`."""
-    host = f"{workload_name(spec)}-pooler" if uses_pool(client, spec.name) else address(spec)[0]
+    host = f"{workload_name(spec)}-pooler" if spec.has_pool and uses_pool(client, spec.name) else address(spec)[0]
     variables = pooled_address_variables(prefix, host, POSTGRES_PORT)
     if spec.name in dict(client.used_roles):
         return variables

@@ -81,8 +81,8 @@ class Managed:
         """Return what `apply` should say about a valid specification."""
         return ()
 
-    def client_variables(self, spec: WorkloadSpec, prefix: str, *, is_only: bool) -> Iterable[str]:
-        """Return the names of the variables that a client workload gets for the service `spec`, apart from its address.
+    def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
+        """Return the names of the environment variables that a client workload gets for this service, apart from its address.
 
         The names begin with `prefix`. `is_only` says that the client uses no other service of this kind, and so also gets the
         conventional variable, such as DATABASE_URL.

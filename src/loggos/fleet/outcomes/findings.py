@@ -54,7 +54,7 @@ def unused_database(spec: WorkloadSpec, database: WorkloadSpec) -> Finding:
 
     The advice names the variable with its URL.
     """
-    variables = managed_of(database).client_variables(database, variable_prefix(spec, database.name), is_only=False)
+    variables = managed_of(database).client_variables(variable_prefix(spec, database.name), is_only=False)
     url = next(variable for variable in variables if variable.endswith("_URL"))
     what = f"It uses {database.name}, which is empty, and to which nothing is connected."
     advice = (

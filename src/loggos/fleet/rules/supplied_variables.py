@@ -43,7 +43,7 @@ def supplied_by(spec: WorkloadSpec, used: Sequence[WorkloadSpec]) -> dict[str, s
     for service, managed in zip(used, kinds, strict=True):
         prefix = variable_prefix(spec, service.name)
         addresses = address_variables(prefix, "", dict.fromkeys(("", *service.ports), 0))
-        logins = managed.client_variables(service, prefix, is_only=kinds.count(managed) == 1) if is_database(service) else ()
+        logins = managed.client_variables(prefix, is_only=kinds.count(managed) == 1) if is_database(service) else ()
         supplied |= dict.fromkeys((*addresses, *logins), service.name)
     derived = {}  # such as CELERY_BROKER_URL = "${REDIS_URL}"
     for variable, value in spec.environment:

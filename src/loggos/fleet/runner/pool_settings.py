@@ -8,7 +8,7 @@ from loggos.fleet.runner.settings import LOOPBACK
 
 POOL_PORT: Final = "+pool"  # the name of the pooled address among a service's ports; no workload has a port of that name
 SETTINGS_FILE: Final = "pgbouncer.ini"
-MONITOR: Final = "loggos_monitor_a"  # the user as which the agent reads PgBouncer's counters; no role may end like this
+MONITOR: Final = "loggos_monitor_a"  # the user as which the agent gives PgBouncer commands; no role may end like this
 CLIENTS_MAX: Final = 10_000
 PREPARED_MAX: Final = 200  # statements on each connection to the database; the least recently used is prepared again
 WAIT_S_MAX: Final = 120  # of a transaction for a connection
@@ -46,7 +46,7 @@ def pool_files(pool: PoolSettings, stable_port: int, *, is_draining: bool) -> di
         "ignore_startup_parameters": "extra_float_digits",  # JDBC sends it, with the effect of PostgreSQL's default
         "auth_type": "md5",
         "auth_file": "users.txt",
-        "stats_users": MONITOR,
+        "admin_users": MONITOR,
         "unix_socket_dir": "",
         "server_tls_sslmode": "disable",
         **dict.fromkeys(("log_connections", "log_disconnections", "log_stats", "log_pooler_errors"), 0),

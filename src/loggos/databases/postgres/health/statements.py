@@ -26,7 +26,7 @@ SHOWN: Final = 10  # At most this many statements are returned.
 CHARS_MAX: Final = 1_000  # A statement's text is cut to this length.
 TIMEOUT_S: Final = 5
 _FOLDERS: Final = ("lib", "lib/postgresql", "lib64/pgsql")  # Installations keep their libraries in one of these siblings of bin/.
-_OF_PROBE: Final = "pg_catalog.lo_create|source FROM pg_catalog.pg_settings"  # matches the health check's statements
+_OF_PROBE: Final = "pg_catalog.lo_create|source FROM pg_catalog.pg_settings|loggos_pool"  # matches Loggos's own statements
 # These clauses select the application's statements, without the superuser's and the health check's.
 OF_APPLICATION: Final = f"""FROM public.{LIBRARY} JOIN pg_database ON oid = dbid
   WHERE datname = '{DATABASE}' AND userid <> '{SUPERUSER}'::regrole AND query !~ '{_OF_PROBE}'"""

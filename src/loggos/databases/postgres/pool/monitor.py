@@ -9,7 +9,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from loggos.databases.postgres.pool.console import Rows, show
+from loggos.databases.postgres.pool.connection import CONSOLE, Rows, query
+from loggos.databases.postgres.pool.schema_changes import SchemaWatcher
 from loggos.fleet.history.series import Key
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.fleet.runner.pool_settings import MONITOR, PoolSettings
@@ -62,11 +63,13 @@ class PoolMonitor:
         self._restart = restart
         self._waited: dict[str, Waited] = {}
         self._silent = Counter[str]()
+        self._schemas = SchemaWatcher(agent, running, self._replace)
         agent.env.spawner.spawn(self._run(), "pool monitor")
 
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(READ_S)
+            self._schemas.watch_all()
             running = self._running()
             self._waited = {name: waited for name, waited in self._waited.items() if name in running}
             readings = await asyncio.gather(*(self._read(name, pool) for name, pool in running.items()))
@@ -75,7 +78,7 @@ class PoolMonitor:
     async def _read(self, name: str, pool: PoolSettings) -> dict[Key, float]:
         try:
             async with asyncio.timeout(READ_S):
-                pools, stats = await show(pool["port"], MONITOR, pool["passwords"][MONITOR], "POOLS", "STATS")
+                pools, stats = await query(pool, MONITOR, CONSOLE, "SHOW POOLS", "SHOW STATS")
         except TimeoutError:
             self._silent[name] += 1
             if self._silent[name] >= SILENT_READINGS_MAX:
@@ -98,5 +101,5 @@ class PoolMonitor:
     async def _replace(self, name: str, reason: str) -> None:
         logger.warning("a pool is restarted", {"database": name, "reason": reason})
         del self._silent[name]
-        with suppress(RunnerUnavailableError):  # The next reading finds the same.
+        with suppress(RunnerUnavailableError):  # No PgBouncer outlives its runner.
             await self._restart(name)

@@ -1,4 +1,7 @@
-"""Completes the variables of a task whose database has a pool. An earlier step of its launch has added the pool's address."""
+"""Completes the variables with a task's pooled address. If that leads to a pool, an earlier step of the launch has added it.
+
+Every client gets them, so that the same code and the same `env` work with and without a pool.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +22,11 @@ if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
 
 
-def pooled_variables(name: str, spec: WorkloadSpec, launch: Launch, url: str, *, is_only: bool) -> dict[str, str]:
-    """Return the further variables of a client whose database has a pool, given its direct `url`. Raises LaunchError."""
+def pooled_variables(database: WorkloadSpec, spec: WorkloadSpec, launch: Launch, url: str, *, is_only: bool) -> dict[str, str]:
+    """Return the pooled variables of a client, given its direct `url`. Raises LaunchError."""
+    name = database.name
     prefix = variable_prefix(spec, name)
-    if not uses_pool(spec, name):
+    if not (database.has_pool and uses_pool(spec, name)):
         direct = pooled_address_variables(prefix, LOOPBACK, int(launch.environment[f"{prefix}_PORT"]))
         return direct | names.pooled_url_variables(prefix, url, is_only=is_only)
     address = launch.environment.get(f"{prefix}_POOLED_ADDRESS")

@@ -70,7 +70,7 @@ def login_variables(prefix: str, url: str, password: str, authority: str, *, is_
 
 
 def pooled_url_variables(prefix: str, url: str, *, is_only: bool) -> dict[str, str]:
-    """Return the further variables with the URL of a database that has a pool."""
+    """Return the variables with a database's pooled URL."""
     variables = {f"{prefix}_POOLED_URL": url}
     if is_only:
         variables["DATABASE_POOLED_URL"] = url

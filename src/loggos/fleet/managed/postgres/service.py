@@ -69,11 +69,10 @@ class _Postgres(Managed):
         if spec.count == 2:  # Each commit needs a standby, and there would be only one.
             yield f"{spec.name} has 2 replicas, so it stops writing whenever one fails or restarts: use 1 or 3"
 
-    def client_variables(self, spec: WorkloadSpec, prefix: str, *, is_only: bool) -> Iterable[str]:
+    def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
         """Return the names of the variables that a client gets. Only the keys are used, so the values are left empty."""
-        yield from login_variables(prefix, "", "", "", is_only=is_only)
-        if spec.has_pool:
-            yield from pooled_address_variables(prefix, "", 0) | pooled_url_variables(prefix, "", is_only=is_only)
+        pooled = pooled_address_variables(prefix, "", 0) | pooled_url_variables(prefix, "", is_only=is_only)
+        return login_variables(prefix, "", "", "", is_only=is_only) | pooled
 
     def role_problem(self, name: str, access: str) -> str:
         return role_problem(name, access)
@@ -107,10 +106,10 @@ class _Postgres(Managed):
 def uses_pool(client: WorkloadSpec, database: str) -> bool:
     """Return whether a workload's pooled address leads to the pool, if the database has one, and not straight to the database.
 
-    Migrations need their session for locks and settings, and so do the programs of a session on the database, such as pg_dump.
+    Migrations need their session for locks and settings, and so do the commands that people type, such as pg_dump.
     """
     is_release_command = bool(client.application) and client.name == scoped(client.application, RELEASE)
-    return database in client.uses and not is_release_command and client.acts_as != database
+    return database in client.uses and not is_release_command and client.session is None
 
 
 def _settings(spec: WorkloadSpec) -> dict[str, str]:

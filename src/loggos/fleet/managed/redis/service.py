@@ -39,7 +39,7 @@ class _Redis(Managed):
             return f"change the settings or lower the memory of {present.name}, and so perhaps evict its keys"
         return ""
 
-    def client_variables(self, spec: WorkloadSpec, prefix: str, *, is_only: bool) -> Iterable[str]:
+    def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
         """Return the names of the environment variables that a client of this Redis gets."""
         return login_variables(prefix, url="", user="", password="", authority="", is_only=is_only)  # only the names count
 

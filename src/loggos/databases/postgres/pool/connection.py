@@ -1,4 +1,4 @@
-"""Reads PgBouncer's administrative console, with as little of PostgreSQL's "Frontend/Backend Protocol" as that takes."""
+"""Sends queries to a node's PgBouncer, with as little of PostgreSQL's "Frontend/Backend Protocol" as that takes."""
 
 from __future__ import annotations
 
@@ -7,8 +7,11 @@ import hashlib
 import struct
 from typing import Final
 
+from loggos.databases.postgres.health.backends import PROBE
+from loggos.fleet.runner.pool_settings import PoolSettings
 from loggos.fleet.runner.settings import LOOPBACK
 
+CONSOLE: Final = "pgbouncer"  # the database in which PgBouncer takes its own commands
 _PROTOCOL_3: Final = struct.pack("!HH", 3, 0)
 _MD5_REQUEST: Final = struct.pack("!I", 5)
 _HEAD: Final = struct.Struct("!cI")  # a message's type, and its length without the type
@@ -18,11 +21,12 @@ _AFTER_COLUMN_NAME: Final = 18  # the bytes that describe a column's type and or
 Rows = list[dict[str, str]]
 
 
-async def show(port: int, user: str, password: str, *subjects: str) -> list[Rows]:
-    """Return the rows of SHOW for each subject, such as "POOLS". Raises OSError or EOFError."""
-    reader, writer = await asyncio.open_connection(LOOPBACK, port)
+async def query(pool: PoolSettings, user: str, database: str, *statements: str) -> list[Rows]:
+    """Return the rows of each statement. Raises OSError or EOFError."""
+    password = pool["passwords"][user]
+    reader, writer = await asyncio.open_connection(LOOPBACK, pool["port"])
     try:
-        writer.write(_message(b"", _PROTOCOL_3 + f"user\0{user}\0database\0pgbouncer\0\0".encode()))
+        writer.write(_message(b"", _PROTOCOL_3 + f"user\0{user}\0database\0{database}\0application_name\0{PROBE}\0\0".encode()))
         _, request = await _receive(reader)
         if not request.startswith(_MD5_REQUEST):
             raise ConnectionError("PgBouncer has asked for an unknown kind of password")
@@ -30,8 +34,8 @@ async def show(port: int, user: str, password: str, *subjects: str) -> list[Rows
         writer.write(_message(b"p", b"md5" + answer + b"\0"))
         await _rows(reader)
         results = []
-        for subject in subjects:
-            writer.write(_message(b"Q", f"SHOW {subject}\0".encode()))
+        for statement in statements:
+            writer.write(_message(b"Q", f"{statement}\0".encode()))
             results.append(await _rows(reader))
         writer.write(_message(b"X", b""))
         return results
