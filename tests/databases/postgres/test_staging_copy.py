@@ -237,6 +237,34 @@ def test_a_copy_that_is_killed_at_any_step_leaves_the_former_data_or_the_whole_m
     assert traces(fleet, TARGET, SECRET) == []
 
 
+LARGE = """
+CREATE TYPE mood AS ENUM ('glad');
+CREATE TABLE "Odd ""one.*" (gone int, id serial PRIMARY KEY, body text, tags text[],
+    twice int GENERATED ALWAYS AS (id * 2) STORED);
+ALTER TABLE "Odd ""one.*" DROP gone;
+CREATE TABLE parts (id int, body text) PARTITION BY RANGE (id);
+CREATE TABLE part PARTITION OF parts DEFAULT;
+CREATE TABLE moods (id int, body text, felt mood[] DEFAULT '{glad}', about regclass DEFAULT 'parts');
+INSERT INTO "Odd ""one.*" (body, tags) SELECT repeat('é', 500) || n, '{a,"b c"}' FROM generate_series(1, 20000) n;
+INSERT INTO parts SELECT id, body FROM "Odd ""one.*";
+INSERT INTO moods SELECT id, body FROM "Odd ""one.*";
+"""
+DIGESTS = """
+SELECT (SELECT md5(string_agg(t::text, '' ORDER BY id)) FROM "Odd ""one.*" t),
+       (SELECT md5(string_agg(t::text, '' ORDER BY id)) FROM parts t),
+       (SELECT md5(string_agg(t::text, '' ORDER BY id)) FROM moods t)
+"""
+
+
+@pytest.mark.full
+def test_large_tables_arrive_whole_whatever_their_names_and_types(fleet):
+    source, target = url_of(fleet), url_of(fleet, "shop-staging.web")
+    query(source, LARGE)
+    fleet.cli("db", "copy", "shop.db", "shop-staging.db", "--yes")
+    assert query(target, DIGESTS) == query(source, DIGESTS)
+    query(source, 'DROP TABLE "Odd ""one.*", parts, moods')
+
+
 OUTWARD = """
 extensions = ["pg_cron", "pglogical", "postgres_fdw", "dblink", "earthdistance"]
 [postgres.db.settings]

@@ -8,7 +8,7 @@ from typing import Any, Final, Self
 from loggos.databases.postgres.instance.programs import DatabaseError
 
 # A database's owner may have set these for all sessions. Which of them exist depends on the version.
-_NO_TIMEOUTS: Final = """
+NO_TIMEOUTS: Final = """
 SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
 WHERE name OPERATOR(pg_catalog.~) '^(statement|lock|transaction|idle_session|idle_in_transaction_session)_timeout$'
 """
@@ -39,7 +39,7 @@ class Connection:
         except psycopg2.Error as error:
             raise SqlError(" ".join(str(error).split())) from None
         self._connection.autocommit = True
-        self.rows(_NO_TIMEOUTS)
+        self.rows(NO_TIMEOUTS)
 
     def __enter__(self) -> Self:
         return self

@@ -14,7 +14,7 @@ import re
 import subprocess
 import tempfile
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 
 from loggos.base.retrying import poll
 from loggos.databases.postgres.access.privileges import GRANT_MISSING
-from loggos.databases.postgres.copying.connection import Connection, SqlError
+from loggos.databases.postgres.copying.connection import NO_TIMEOUTS, Connection, SqlError
 from loggos.databases.postgres.copying.job import Job
 from loggos.databases.postgres.copying.leftovers import DROPS, INCOMING, REPLACED, TRY_LOCK
 from loggos.databases.postgres.copying.scratch import Layout
@@ -34,6 +34,7 @@ from loggos.fleet.managed.postgres.names import DATABASE, OWNER, SUPERUSER, auth
 
 INDEX_JOBS: Final = 2  # Each job takes maintenance_work_mem of the target, and one of its connections.
 _END_SESSIONS_S: Final = 0.1  # The exchange ends the sessions on both databases at this interval, until it has committed.
+_PIPE_BYTES: Final = 1 << 20  # the most that Linux gives an ordinary user
 _SCHEMA_FILE: Final = "schema.dump"
 _LIST_FILE: Final = Path("schema.list")
 _DUMP: Final = ("--format=custom", "--compress=0", "--no-privileges", "--no-subscriptions", "--no-security-labels")
@@ -66,6 +67,18 @@ WHERE present.datname = '{DATABASE}' AND incoming.datname = '{INCOMING}' AND ent
 # A bare ANALYZE would log a warning for each catalog that the owner may not analyze. A partitioned table includes its partitions.
 _TABLES: Final = f"""
 SELECT oid::regclass::text FROM pg_class WHERE relowner = '{OWNER}'::regrole AND relkind IN ('r', 'm', 'p') AND NOT relispartition
+"""
+# The tables from 16 MiB whose columns have the same binary form in every database, each with its stored columns. That excludes
+# types of extensions and users, and those that name an object by its OID. A name is always quoted, as pg_dump's patterns need.
+_LARGE_TABLES: Final = """
+SELECT '"' || replace(nspname, '"', '""') || '"."' || replace(relname, '"', '""') || '"',
+       string_agg(quote_ident(attname), ', ' ORDER BY attnum)
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    JOIN pg_attribute ON attrelid = c.oid JOIN pg_type t ON t.oid = atttypid
+WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence = 'p' AND attnum > 0 AND attgenerated = ''
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid AND deptype = 'e')
+GROUP BY c.oid, nspname, relname
+HAVING pg_table_size(c.oid) >= 16 << 20 AND bool_and(t.oid < 10000 AND typtype <> 'c' AND typname !~ '^_?(reg|aclitem|pg_|xml)')
 """
 _END_SESSIONS: Final = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname IN ('{DATABASE}', '{INCOMING}')"
 _RENAME: Final = f"ALTER DATABASE {DATABASE} RENAME TO {REPLACED}; ALTER DATABASE {INCOMING} RENAME TO {DATABASE}"
@@ -154,17 +167,30 @@ class Target:
 
     def load_rows(self, source: Mapping[str, str]) -> None:
         """Stream the rows, the sequences' values and the large objects from that server into INCOMING."""
-        command = [str(self._bin / "pg_dump"), *_DUMP, "--section=data"]
-        pipe = subprocess.PIPE
-        with tempfile.TemporaryFile() as errors, subprocess.Popen(command, env=source, stdout=pipe, stderr=errors) as dump:
+        with Connection(source) as owner:
+            large = owner.rows(_LARGE_TABLES)
+        psql: tuple[str | Path, ...] = (self._bin / "psql", "-Xqw", "--set=ON_ERROR_STOP=1", "--single-transaction")
+        psql += ("-c", f"DO $$BEGIN {NO_TIMEOUTS.replace('SELECT', 'PERFORM')}; END$$", "-c", "SET client_encoding = 'UTF8'")
+        for table, columns in large:
+            # Rows that are not frozen would be written again by their first reader, and would enter the WAL a second time.
+            load = ("-c", f"TRUNCATE ONLY {table}", "-c", f"COPY {table} ({columns}) FROM STDIN (FORMAT binary, FREEZE)")
+            self._pipe([*psql, "-c", f"COPY {table} ({columns}) TO STDOUT (FORMAT binary)"], source, [*psql, *load])
+        excluded = (f"--exclude-table-data={table}" for table, _ in large)
+        self._pipe([self._bin / "pg_dump", *_DUMP, "--section=data", *excluded], source, [self._bin / "pg_restore", *_RESTORE])
+
+    def _pipe(self, reader: Sequence[str | Path], source: Mapping[str, str], writer: Sequence[str | Path]) -> None:
+        """Pass the output of a program that reads `source` to one that writes to INCOMING."""
+        with (
+            tempfile.TemporaryFile() as errors,
+            subprocess.Popen(reader, env=source, stdout=subprocess.PIPE, stderr=errors, pipesize=_PIPE_BYTES) as dump,
+        ):
             assert dump.stdout is not None
-            restore = [str(self._bin / "pg_restore"), *_RESTORE]
-            loaded = subprocess.run(restore, env=self._owner, stdin=dump.stdout, capture_output=True, check=False)
+            loaded = subprocess.run(writer, env=self._owner, stdin=dump.stdout, capture_output=True, check=False)
             dump.stdout.close()
             if dump.wait() or loaded.returncode:
                 errors.seek(0)
                 complaints = " ".join((errors.read() + loaded.stderr).decode(errors="replace").split())
-                raise DatabaseError(f"the rows cannot be loaded: {complaints or 'pg_dump or pg_restore was killed'}")
+                raise DatabaseError(f"the rows cannot be loaded: {complaints or 'a program that copies them was killed'}")
 
     def complete(self, progress: Callable[[str], None]) -> int:
         """Add the indexes, constraints, materialized views, statistics and grants to INCOMING, and return its size in bytes."""
