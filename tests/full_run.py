@@ -62,7 +62,7 @@ JOBS = {
         "guests-firewall": ("guest/test_firewall",),
         "guests-tutorial": ("guest/test_postgres",),
         "guests-setup": ("guest/test_ssh_setup", "guest/test_bare"),
-        "guests-packages": ("guest/test_ssh_packages",),
+        "guests-packages": ("guest/test_ssh_packages", "guest/test_pool"),
         "guests-upgrade": ("guest/test_ssh_upgrade",),
         "others": ("",),
     },

@@ -38,6 +38,9 @@ class ExportPart(DifferencesPart, Protocol):
         `prefix` begins the variables' names. `is_only` is true if the client uses no other database of this kind.
         """
 
+    def pooled_variables(self, prefix: str, spec: WorkloadSpec, client: WorkloadSpec, *, is_only: bool) -> dict[str, str]:
+        """Return a client's variables with the pooled address, if this kind of database has one."""
+
     def client_differences(self, prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:
         """Like `differences`, for a workload that uses the database. `prefix` begins the names of its variables for it."""
 

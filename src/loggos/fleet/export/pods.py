@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from loggos.fleet.agent.trusted_proxies import needs_list
 from loggos.fleet.export.dialect import Manifest, label_key, literal, node_label, node_requirement, object_name, workload_name
 from loggos.fleet.export.managed_parts import export_part
-from loggos.fleet.export.postgres import pooled_variables
 from loggos.fleet.fleet_file.values import SHELL
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.runner.arguments import expand
@@ -200,8 +199,10 @@ def _addresses(spec: WorkloadSpec, used: Sequence[WorkloadSpec]) -> list[Manifes
             host, port = export_part(managed_of(each)).address(each)
             ports = {"": port}
         values = address_variables(variable_prefix(spec, each.name), host, ports)
-        if each.postgres is not None:
-            values |= pooled_variables(variable_prefix(spec, each.name), each, spec, is_only=kinds.count(managed_of(each)) == 1)
+        if is_database(each):
+            is_only = kinds.count(managed_of(each)) == 1
+            part = export_part(managed_of(each))
+            values |= part.pooled_variables(variable_prefix(spec, each.name), each, spec, is_only=is_only)
         variables += [{"name": name, "value": value} for name, value in values.items()]
     return variables
 

@@ -94,6 +94,11 @@ def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
         yield "replicas", "it has one replica, so it is down while its pod moves: for fail-over, use an operator for Redis"
 
 
+def pooled_variables(prefix: str, spec: WorkloadSpec, client: WorkloadSpec, *, is_only: bool) -> dict[str, str]:
+    """Return no variables, because a Redis has no pool."""
+    return {}
+
+
 def client_differences(prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:
     """Yield pairs of a setting and a note, for what a workload that uses the Redis lacks on Kubernetes."""
     name = f"{prefix}_CA_FILE"

@@ -87,7 +87,10 @@ class SchemaWatcher:
         """Wait for the next check. A release's first replica follows its migration, and needs the check before it connects."""
         loop = self._agent.env.loop
         due_s = loop.time() + CHECK_S
-        while loop.time() < due_s and (pool := self._running().get(name)) and pool["clients"] == clients:
+        while loop.time() < due_s:
+            pool = self._running().get(name)
+            if pool is None or pool["clients"] != clients:
+                return
             await self._agent.changed(min(due_s - loop.time(), CHECK_S))
 
     async def _check(self, name: str, pool: PoolSettings, digest: str, known: Schema | None) -> tuple[str, Schema | None]:
