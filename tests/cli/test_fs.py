@@ -16,6 +16,7 @@ from loggos.cli.fs.shell import FsShell
 from loggos.cli.fs.transfers import open_transfers
 from loggos.client.files.atomic_write import temporary_path
 from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.client.files.transfers import Transfer
 from loggos.host.processes import child_environment
 from tests.client.files.servers import file_server, top, with_trash
 from tests.jobs.kit import tree
@@ -180,9 +181,9 @@ def test_small_files_go_together_but_not_those_with_one_target():
     shell, both, order = FsShell("put", "127.0.0.1:1", as_json=False), threading.Barrier(2, timeout=60), []
     with open_transfers(shell, "2") as copies:
         for name in "ab":
-            copies.add(name, name, 1, lambda callback: both.wait())
-        copies.add("slow", "c", 1, lambda callback: (time.sleep(0.1), order.append("slow")))
-        copies.add("quick", "c", 1, lambda callback: order.append("quick"))
+            copies.add(Transfer(name, name, 1, lambda callback: both.wait()))
+        copies.add(Transfer("slow", "c", 1, lambda callback: (time.sleep(0.1), order.append("slow"))))
+        copies.add(Transfer("quick", "c", 1, lambda callback: order.append("quick")))
     assert order == ["slow", "quick"]
 
 

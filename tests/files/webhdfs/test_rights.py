@@ -1,6 +1,7 @@
 """What grants and HDFS permissions allow a signed-in user."""
 
 import asyncio
+import json
 from itertools import product
 
 import pytest
@@ -20,7 +21,8 @@ NEEDS = {
     "DESCRIBE": """GETFILESTATUS GETFILELINKSTATUS GETLINKTARGET LISTSTATUS LISTSTATUS_BATCH GETACLSTATUS GETSNAPSHOTLIST FSCK
         GETSTORAGEPOLICY GETALLSTORAGEPOLICY GETECPOLICY GETECPOLICIES GETECCODECS GETCONTENTSUMMARY GETQUOTAUSAGE
         GETSNAPSHOTDIFF GETSNAPSHOTDIFFLISTING GETREPLICAS""",
-    "READ": "OPEN GETFILECHECKSUM GETFILEBLOCKLOCATIONS GET_BLOCK_LOCATIONS GETXATTRS LISTXATTRS CHECKACCESS GETOBJECTHEADERS",
+    "READ": """OPEN GETFILECHECKSUM GETFILEBLOCKLOCATIONS GET_BLOCK_LOCATIONS GETXATTRS LISTXATTRS CHECKACCESS GETOBJECTHEADERS
+        OPENFILES""",
     "CREATE": "MKDIRS CREATE CREATESYMLINK",
     "WRITE": """APPEND TRUNCATE SETREPLICATION SETTIMES SETXATTR REMOVEXATTR SETSTORAGEPOLICY UNSETSTORAGEPOLICY
         SATISFYSTORAGEPOLICY SETECPOLICY UNSETECPOLICY""",
@@ -34,7 +36,7 @@ NEEDS = {
         RESTORES3METADATA
         BALANCE""",
 }
-PARAMETERS = {"destination": "/d/moved", "sources": "/d/source", "fsaction": "r--"}
+PARAMETERS = {"destination": "/d/moved", "sources": "/d/source", "fsaction": "r--", "paths": "/d/f"}
 RIGHT_NAMES = ("DESCRIBE", "READ", "CREATE", "WRITE", "DELETE", "ALTER")
 
 
@@ -61,6 +63,26 @@ async def test_every_operation_is_refused_without_its_right(play):
         for op in ops.split():
             assert (await play.request(METHODS[op], "/d/f", op, **PARAMETERS)).status == 401, op
             assert [user for user in [*lacking, exact] if await lacks_right(user, op)] == lacking, op
+
+
+@pytest.mark.slow
+@secured_story()
+async def test_a_batch_of_files_holds_only_what_its_user_may_open(play):
+    await play.add_user("boss", roles=("admin",))
+    await play.add_user("alice", allow("/data"), deny("/data/sealed", Operation.READ))
+    await play.write("boss", "/data/f", "/data/sealed", "/other/f", "/data/shut/f")
+    await play.write("boss", "/data/private", permission="600")
+    assert await play.may("boss", "SETPERMISSION", "/data/shut", permission="700")
+    assert await play.may("boss", "ALLOWSNAPSHOT", "/data")
+    assert await play.may("boss", "CREATESNAPSHOT", "/data", snapshotname="s")
+    for path in ("/data/sealed", "//data/sealed/", "/data/.snapshot/s/sealed", "/other/f"):
+        assert not await play.may("alice", "OPENFILES", "/data/f", paths=f"/data/f\n{path}"), path
+    for path in ("/data/../other/f", "data/sealed"):
+        assert (await play.send("alice", "OPENFILES", "/", paths=path)).status == 400
+    answer = await play.send("alice", "OPENFILES", "/", paths="/data/private\n/data/shut/f\n/data/absent\n/data\n/data/f")
+    head, _, contents = answer.body.partition(b"\n")
+    assert [entry is not None for entry in json.loads(head)["Files"]] == [False, False, False, False, True]
+    assert contents == b"abc"
 
 
 @secured_story()

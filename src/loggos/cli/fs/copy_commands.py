@@ -21,9 +21,11 @@ from loggos.cli.fs.shell import FsShell, is_directory, parse_number
 from loggos.cli.fs.transfers import open_transfers
 from loggos.cli.options import FILE_BYTES
 from loggos.client.files.atomic_write import atomic_local_file, is_temporary
+from loggos.client.files.bulk import Planned, downloads, local_size, uploads
 from loggos.client.files.copy_modes import local_permissions, permissions_of
 from loggos.client.files.errors import os_error
 from loggos.client.files.limits import IDLE_CONNECTIONS_MAX, PIECE_BYTES
+from loggos.client.files.transfers import Transfer
 
 PANEL: Final = "Copy"
 
@@ -62,29 +64,20 @@ def _copy_stream(source: Any, target: Any) -> None:
         target.write(piece)
 
 
-def _walk_local(shell: FsShell, source: str, target: str, above: tuple[str, ...] = ()) -> Iterator[tuple[str, str, int]]:
-    """Yield the source, target and size in bytes of each file of a local tree, and create the target directories on the way.
+def _walk_local(shell: FsShell, source: str, target: str, above: tuple[str, ...] = ()) -> Iterator[Planned]:
+    """Yield each file of a local tree, and create the target directories on the way.
 
     `above` holds the real paths of the directories that lead to `source`, to detect loops of symbolic links.
     """
     with shell.reporting_errors(source):
         if not os.path.isdir(source):
-            yield source, target, os.path.getsize(source) if os.path.isfile(source) else _stream_size(source)
+            yield Planned(source, target, local_size(source))
             return
         if (real := os.path.realpath(source)) in above:
             raise os_error(errno.ELOOP, source)
         shell.fs.put_file(source, target)
         for name in sorted(os.listdir(source)):
             yield from _walk_local(shell, f"{source}/{name}", f"{target}/{name}", (*above, real))
-
-
-def _stream_size(path: str) -> int:
-    """Return a made-up size for a pipe or device, whose length is unknown.
-
-    The size is just large enough for the upload to run in the main thread, where Ctrl-C can interrupt it.
-    """
-    os.stat(path)
-    return PIECE_BYTES + 1
 
 
 @fs_command("put", PANEL, alias="copyFromLocal")
@@ -113,40 +106,43 @@ def _put(
     roots = cluster_targets(shell, list(map(_local_path, sources)), target)
     with open_transfers(shell, threads) as transfers:
         found = [each for root in roots for each in _walk_local(shell, *root)]
-        transfers.total = sum([size for _, _, size in found])
-        for source, destination, size in found:
-            transfers.add(source, destination, size, partial(shell.fs.put_file, source, destination, **options))
+        transfers.total = sum([each.size or 0 for each in found])
+        for transfer in uploads(shell.fs, found, **options):
+            transfers.add(transfer)
 
 
 def _copy_trees(
     shell: FsShell,
     roots: Iterable[tuple[str, str]],
     exists: Callable[[str], bool],
-    copy: Callable[..., None],
+    copies: Callable[[list[Planned]], Iterable[Transfer]],
     force: bool,
     threads: str | None,
 ) -> None:
     """Copy the cluster's files and directories recursively, for each (source, target) pair in `roots`.
 
-    `copy` copies one file, or creates one directory. Without `force`, a target file for which `exists` is true is an error.
+    `copies` turns a plan into its transfers. Without `force`, a target file for which `exists` is true is an error.
     """
 
-    def copy_file(path: str, destination: str, callback: Any) -> None:
-        if not force and exists(destination):
-            raise os_error(errno.EEXIST, destination)
-        copy(path, destination, callback)
+    def copy_if_absent(transfer: Transfer, callback: Any) -> None:
+        if exists(transfer.target):
+            raise os_error(errno.EEXIST, transfer.target)
+        transfer.copy(callback)
 
     with open_transfers(shell, threads) as transfers:
-        for source, target in roots:
-            found = [each for each in shell.expand([source], deep=True) if each[0] == source or not is_temporary(each[0])]
-            transfers.total += sum([status["length"] for _, status in found])
-            for path, status in found:
-                destination = posixpath.normpath(f"{target}/{posixpath.relpath(path, source)}")
-                if is_directory(status):
-                    with shell.reporting_errors(path):
-                        copy(path, destination)
-                else:
-                    transfers.add(path, destination, status["length"], partial(copy_file, path, destination))
+        plan = [each for root in roots for each in _walk_cluster(shell, *root)]
+        transfers.total = sum([each.size or 0 for each in plan])
+        for transfer in copies(plan):
+            is_checked = not force and transfer.size is not None  # Directories are merged.
+            transfers.add(transfer._replace(copy=partial(copy_if_absent, transfer)) if is_checked else transfer)
+
+
+def _walk_cluster(shell: FsShell, source: str, target: str) -> Iterator[Planned]:
+    """Yield the files and directories of a tree in the cluster, parents first, without the drafts of other writers."""
+    for path, status in shell.expand([source], deep=True):
+        if path == source or not is_temporary(path):
+            destination = posixpath.normpath(posixpath.join(target, path.removeprefix(source).lstrip("/")))
+            yield Planned(path, destination, None if is_directory(status) else status["length"])
 
 
 @fs_command("get", PANEL, alias="copyToLocal")
@@ -165,7 +161,7 @@ def _get(
     target = paths.pop() if len(paths) > 1 else "."
     sources = [path for path, _ in shell.expand(paths)]
     roots = pair_with_targets(sources, _local_path(target), target.endswith("/") or os.path.isdir(_local_path(target)))
-    _copy_trees(shell, roots, os.path.isfile, shell.fs.get_file, force, threads)
+    _copy_trees(shell, roots, os.path.isfile, partial(downloads, shell.fs), force, threads)
 
 
 @fs_command("cp", PANEL)
@@ -174,8 +170,12 @@ def _cp(shell: FsShell, sources: Sources, target: Target, force: Force = False, 
 
     Example: loggos fs cp /data /backup
     """
+
+    def copies(plan: list[Planned]) -> Iterator[Transfer]:
+        return (Transfer(*each, partial(shell.fs.cp_file, each.source, each.target)) for each in plan)
+
     roots = cluster_targets(shell, [path for path, _ in shell.expand(sources)], target)
-    _copy_trees(shell, roots, shell.fs.exists, shell.fs.cp_file, force, threads)
+    _copy_trees(shell, roots, shell.fs.exists, copies, force, threads)
 
 
 @fs_command("getmerge", PANEL)

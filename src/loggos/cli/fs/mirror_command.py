@@ -24,6 +24,8 @@ from loggos.cli.fs.transfers import open_transfers
 from loggos.cli.probe import require_cluster
 from loggos.client.files.errors import os_error, printable
 from loggos.client.files.mirror.choice import Mirror, open_mirror
+from loggos.client.files.mirror.steps import Step
+from loggos.client.files.transfers import Transfer
 
 _UNLISTED = "the target took the copy, but does not list it: a similar name may replace or hide it, so rename one of them"
 
@@ -44,19 +46,19 @@ def _copy_files(shell: FsShell, mirror: Mirror, dry_run: bool, threads: str | No
     copied: set[str] = set()
     same: set[str] = set()
 
-    def sync_file(name: str, callback: Any) -> None:
-        if mirror.is_same(name):
-            same.add(name)
+    def sync_file(step: Step, callback: Any) -> None:
+        if step.is_same():
+            same.add(step.name)
             return
         if not dry_run:
-            mirror.copy(name, callback.relative_update)
-        copied.add(name)
+            step.copy(callback.relative_update)
+        copied.add(step.name)
 
     with open_transfers(shell, threads) as transfers:
         transfers.total = sum(mirror.sizes.values())
         for names in mirror.rounds():  # Each group of names must be finished before the next begins.
-            for name in names:
-                transfers.add(name, name, mirror.sizes[name], partial(sync_file, name))
+            for step in mirror.steps(names):
+                transfers.add(Transfer(step.name, step.name, mirror.sizes[step.name], partial(sync_file, step), step.is_quick))
             transfers.finish()
     unlisted = [] if dry_run else mirror.unlisted(sorted(copied))
     for name in unlisted:
@@ -72,7 +74,7 @@ def _confirm_surplus(shell: FsShell, mirror: Mirror, threads: str | None) -> Non
 
     with open_transfers(shell, threads) as transfers:
         for name in mirror.surplus:
-            transfers.add(name, name, 0, partial(confirm, name))
+            transfers.add(Transfer(name, name, 0, partial(confirm, name)))
 
 
 @fs_command("mirror", PANEL, has_json=True, takes_urls=True)

@@ -98,6 +98,7 @@ class AtomicUpload:
         self._overwrite = overwrite
         self._creation = creation
         self._first = ""
+        self._first_id: int | None = None  # its file id, if the server has told it
         self._final_permission: str | None = None  # set while the owner has more rights, to join parts
         self._names: list[str] = []  # the temporary files that may exist
 
@@ -109,11 +110,12 @@ class AtomicUpload:
             if not self._first:
                 if self._overwrite and body.size > PIECE_BYTES:  # Fail before a long upload. The rename makes the final check.
                     self._api.check_writable(self._path)
-                self._first = self._upload(body)
+                self._first, self._first_id = self._upload(body)
             elif body.size and "," in self._first:  # CONCAT cannot take a path with a comma.
                 self._api.once("APPEND", self._first, body)
             elif body.size:
-                self._api.concat(self._first, [self._upload(body)])
+                part, _ = self._upload(body)
+                self._api.concat(self._first, [part])
                 self._names.pop()
 
     def _allow_joining(self) -> None:
@@ -127,6 +129,11 @@ class AtomicUpload:
             self._creation = {**self._creation, "permission": f"{mode | 0o600:o}"}
             self._api.set("SETPERMISSION", self._first, permission=self._creation["permission"])
 
+    def read_back(self) -> bytes:
+        """Return what has been uploaded so far, as the cluster has stored it."""
+        with self._discard_on_error():
+            return self._api.content(self._first)
+
     def publish(self, modified_ms: int | None = None) -> None:
         """Rename the uploaded file to its final path. It appears with the modification time `modified_ms`, if that is given."""
         assert self._first, self._path
@@ -136,9 +143,9 @@ class AtomicUpload:
             if self._final_permission is not None:
                 self._api.set("SETPERMISSION", self._first, permission=self._final_permission)
             if self._overwrite:
-                self._api.overwrite(self._first, self._path)
+                self._api.overwrite(self._first, self._path, self._first_id)
             else:
-                self._api.rename(self._first, self._path)
+                self._api.rename(self._first, self._path, file_id=self._first_id)
         self._names.remove(self._first)
         self.discard()
 
@@ -153,12 +160,13 @@ class AtomicUpload:
             for name in names:
                 replace(self._api, lock=None).set("DELETE", name)
 
-    def _upload(self, body: RequestBody) -> str:
+    def _upload(self, body: RequestBody) -> tuple[str, int | None]:
+        """Create a temporary file, and return its path and, from Loggos 0.25.0, its file id."""
         for _ in range(LOST_RESPONSES_MAX):
             self._names.append(temporary_path(self._path))
             try:
-                self._api.once("CREATE", self._names[-1], body, **self._creation)
-                return self._names[-1]
+                file_id = self._api.once("CREATE", self._names[-1], body, fileid=True, **self._creation)
+                return self._names[-1], file_id
             except OutcomeUnknown as error:
                 cause = error.__cause__
         raise ConnectError(f"{self._path} was not written, every upload was interrupted ({cause}): see the logs of the nodes")

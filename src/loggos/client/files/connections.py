@@ -85,9 +85,13 @@ class ConnectionPool:
         lost.
         """
         connection = self._idle.take(origin) or _connect(origin, min(timeout_s, CONNECT_TIMEOUT_S), self._profile, self._context)
+        is_long = body is not None and body.size > BUFFERED_BYTES
         try:
-            connection.sock.settimeout(timeout_s)
-            _enable_keepalive(connection.sock, is_long=body is not None and body.size > BUFFERED_BYTES)
+            sock = connection.sock
+            if sock.gettimeout() != timeout_s:
+                sock.settimeout(timeout_s)
+            if is_long:
+                _set_user_timeout(sock, 0)
             connection.putrequest(method, target)
             if self._authorization:
                 connection.putheader("Authorization", self._authorization)
@@ -97,6 +101,8 @@ class ConnectionPool:
             was_sent_completely = _send(origin, connection, body)
             try:
                 response = connection.getresponse()
+                if is_long and not response.will_close:
+                    _set_user_timeout(sock, TCP_TIMEOUT_S)
             except (OSError, HTTPException) as error:
                 raise _outcome_unknown(origin, error) from error
         except BaseException:
@@ -118,6 +124,7 @@ def _connect(origin: str, timeout_s: float, profile: Profile | None, cluster_con
 
             connection.sock = open_socket(profile, (connection.host, connection.port), timeout_s)
             connection.sock = cluster_context.wrap_socket(connection.sock, server_hostname=CLUSTER_SERVER_NAME)
+        _enable_keepalive(connection.sock)
     except OSError as error:
         connection.close()
         raise RetriableError(f"{origin}: {describe_failure(error, is_secured=cluster_context is not None)}") from error
@@ -133,21 +140,26 @@ def describe_failure(error: OSError, *, is_secured: bool) -> str:
     return describe_connect_error(error)
 
 
-def _enable_keepalive(sock: socket.socket, is_long: bool) -> None:
-    """Enable TCP keepalive on a socket, which distinguishes a dead host from a server process that is merely slow.
-
-    TCP_USER_TIMEOUT is set too, unless the request body `is_long`: that timeout also expires when the server is alive but not
-    reading the body. See tcp(7).
-    """
+def _enable_keepalive(sock: socket.socket) -> None:
+    """Enable TCP keepalive on a socket, which distinguishes a dead host from a server process that is merely slow."""
     if sock.family == socket.AF_UNIX:  # it leads to `ssh`, which checks its own server
         return
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     half_s = TCP_TIMEOUT_S // 2
-    unconfirmed_ms = 0 if is_long else 1000 * TCP_TIMEOUT_S
-    options = {"TCP_KEEPIDLE": half_s, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": half_s, "TCP_USER_TIMEOUT": unconfirmed_ms}
-    for name, value in options.items():
+    for name, value in {"TCP_KEEPIDLE": half_s, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": half_s}.items():
         if hasattr(socket, name):
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    _set_user_timeout(sock, TCP_TIMEOUT_S)
+
+
+def _set_user_timeout(sock: socket.socket, timeout_s: int) -> None:
+    """Set how long sent data may stay unconfirmed.
+
+    A long request body needs 0, for no limit, because the timeout also expires when the server is alive but not reading the body.
+    See tcp(7).
+    """
+    if sock.family != socket.AF_UNIX and hasattr(socket, "TCP_USER_TIMEOUT"):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000 * timeout_s)
 
 
 def _send(origin: str, connection: HTTPConnection, body: RequestBody | None) -> bool:

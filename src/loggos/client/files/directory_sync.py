@@ -10,12 +10,12 @@ import errno
 import os
 import posixpath
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from hashlib import blake2s
 from pathlib import Path, PurePosixPath
-from typing import Any
+from typing import Any, Final
 
 from crc32c import crc32c
 
@@ -23,11 +23,15 @@ from loggos.base.errors import ClientError
 from loggos.base.file_modes import ALL_BITS, bits_below, is_too_open
 from loggos.client.files.errors import os_error
 from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.client.files.limits import SMALL_BYTES
 from loggos.client.files.mirror.listings import TOP
+from loggos.client.files.mirror.loggos_root import LoggosRoot
 from loggos.client.files.mirror.overlap import check_roots
-from loggos.client.files.mirror.roots import BROKEN_LINK, TEMPORARY_NAME, TEMPORARY_SUFFIX, Root, checksum
+from loggos.client.files.mirror.roots import BROKEN_LINK, TEMPORARY_NAME, TEMPORARY_SUFFIX, Root
+from loggos.client.files.mirror.steps import Step
 from loggos.client.files.mirror.urls import open_root
 
+_DIFFERS: Final = "its copy differs, and is not kept: was it changed meanwhile? Mirror again"
 _Inode = tuple[int, int]  # the device and the inode number
 
 
@@ -76,6 +80,8 @@ class DirectoryMirror:
             raise ClientError(f"{overlap}, through a mount or a symbolic link: choose directories that do not overlap")
         self._aliases = self._find_aliases(in_source, in_target)
         self._unprepared: set[str] = set()  # the directories that could not be created, or be made as private as their source
+        self._made: set[str] = set()  # the directories that have received a copy
+        self._dry_run = dry_run
         self.refused = self._source.tree.refused
         self.sizes = {name: info["size"] for name, info in self._entries.items() if info["type"] == "file"}
         self.surplus = [
@@ -135,11 +141,41 @@ class DirectoryMirror:
         """Return the names of the source's files as one group, because any of them can be copied concurrently."""
         return [list(self.sizes)]
 
+    def steps(self, names: list[str]) -> Iterator[Step]:
+        """Yield the step for each of the source's files. Small files are read ahead, from Loggos in batches."""
+        small = [name for name in names if self.sizes[name] <= SMALL_BYTES]
+        candidates = dict.fromkeys(filter(self._has_file_of_same_size, small))
+        wanted = candidates if self._dry_run else dict.fromkeys(small)
+        originals = self._source.small_contents(list(wanted))
+        copies = self._target.small_contents(list(candidates))
+        for name in names:
+            original = next(originals) if name in wanted else None
+            copy = next(copies) if name in candidates else None
+            yield self._step(name, original, copy)
+
+    def _step(self, name: str, original: bytes | None, copy: bytes | None) -> Step:
+        """Return the step for a file, given its content in the source and in the target, as far as these have been read."""
+        write = partial(self._copy, name, original)
+        if original is not None and copy is not None:
+            with suppress(OSError):  # `is_same` raises it again, where it is reported.
+                is_same = self._may_be_same(name) and original == copy
+                return Step(name, lambda: is_same, write, is_quick=is_same or self._target.is_local)
+        return Step(name, partial(self.is_same, name), write, is_quick=original is not None and self._target.is_local)
+
+    def _has_file_of_same_size(self, name: str) -> bool:
+        in_target = self._target_entries.get(name, {})
+        # A link is not a copy, because this run may change or delete its file.
+        return in_target.get("type") == "file" and not in_target.get("islink") and in_target.get("size") == self.sizes[name]
+
     def is_same(self, name: str) -> bool:
         """Return whether the target directory already has an identical copy of the source's file at the relative path `name`.
 
         Raises OSError if the file cannot be copied, for example because the target has a directory of that name.
         """
+        return self._may_be_same(name) and self._source.checksum(name) == self._target.checksum(name)
+
+    def _may_be_same(self, name: str) -> bool:
+        """Make the checks of `is_same` that need no content."""
         if self._entries[name].get("is_broken"):
             raise os_error(errno.ENOENT, self._source.top + name, BROKEN_LINK)
         in_target = self._target_entries.get(name, {})
@@ -148,39 +184,52 @@ class DirectoryMirror:
                 errno.EISDIR, self._target.top + name, "the source has a file of this name: remove the directory, or use --delete"
             )
         self._check_not_alias(name)
-        # A link is not a copy, because this run may change or delete its file.
-        if in_target.get("islink") or in_target.get("type") != "file":
-            return False
-        if in_target.get("size") != self.sizes[name] or self._is_too_open(name):
-            return False
-        return checksum(self._source.pieces(name)) == checksum(self._target.pieces(name))
+        return self._has_file_of_same_size(name) and not self._is_too_open(name)
 
     def copy(self, name: str, on_progress: Callable[[int], object]) -> None:
         """Copy the file `name` to a temporary name in the target, verify its checksum, and rename it into place.
 
         `on_progress` receives the number of bytes of each chunk that was written.
         """
-        fs = self._target.fs
-        top = self._target.top
-        crc = 0
-        temporary = posixpath.join(
-            posixpath.dirname(name), f".{blake2s(os.fsencode(name), digest_size=12).hexdigest()}{TEMPORARY_SUFFIX}"
-        )
+        self._copy(name, None, on_progress)
+
+    def _copy(self, name: str, content: bytes | None, on_progress: Callable[[int], object]) -> None:
+        """Copy a file, whose `content` may have been read already."""
+        allowed = self._allowed_for_copy(name)
+        directory = posixpath.dirname(self._target.top + name)
+        if directory not in self._made:
+            self._target.fs.makedirs(directory, exist_ok=True)
+            self._made.add(directory)
+        if content is None or not isinstance(self._target, LoggosRoot):
+            self._write(name, self._source.pieces(name) if content is None else [content], allowed, on_progress)
+        elif len(content) != self.sizes[name] or not self._target.write_verified(name, content, allowed):
+            raise os_error(errno.EIO, self._target.top + name, _DIFFERS)
+
+    def _allowed_for_copy(self, name: str) -> int:
+        """Return the bits of a new copy, which is no more open than the file that it replaces, or its source's directories."""
         allowed = self._allowed(name)
         replaced = self._target_entries.get(name, {})
         if self._target.has_modes and replaced.get("type") == "file" and not replaced.get("islink"):
             allowed &= self._target.allowed_at(name, self._target.permissions(name, self._target_entries))
         if self._unprepared.intersection(map(str, PurePosixPath(name).parents)):
             allowed &= self._source.bits_of_parents(name)
-        fs.makedirs(posixpath.dirname(top + name), exist_ok=True)
+        return allowed
+
+    def _write(self, name: str, pieces: Iterable[bytes], allowed: int, on_progress: Callable[[int], object]) -> None:
+        fs = self._target.fs
+        top = self._target.top
+        crc = 0
+        temporary = posixpath.join(
+            posixpath.dirname(name), f".{blake2s(os.fsencode(name), digest_size=12).hexdigest()}{TEMPORARY_SUFFIX}"
+        )
         try:
             with self._target.create_file(temporary, allowed) as file:
-                for piece in self._source.pieces(name):
+                for piece in pieces:
                     file.write(piece)
                     crc = crc32c(piece, crc)
                     on_progress(len(piece))
-            if checksum(self._target.pieces(temporary)) != (self.sizes[name], crc):
-                raise os_error(errno.EIO, top + name, "its copy differs, and is not kept: was it changed meanwhile? Mirror again")
+            if self._target.checksum(temporary) != (self.sizes[name], crc):
+                raise os_error(errno.EIO, top + name, _DIFFERS)
             self._publish(top + temporary, top + name)
         except OSError as error:
             with suppress(OSError):
@@ -193,6 +242,9 @@ class DirectoryMirror:
         fs = self._target.fs
         if isinstance(fs, LoggosFileSystem):
             fs.api.overwrite(temporary, path)
+            return
+        if self._target.is_local and not os.path.isdir(path):
+            os.replace(temporary, path)
             return
         if fs.isdir(path):  # `mv` would move the temporary file into it.
             raise os_error(errno.EISDIR, path)

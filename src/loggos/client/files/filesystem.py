@@ -15,7 +15,7 @@ import shutil
 import time
 import weakref
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from functools import lru_cache, partial
 from glob import has_magic
@@ -33,6 +33,7 @@ from loggos.base.file_modes import Permissions, allowed_bits
 from loggos.base.task_identity import own_task
 from loggos.base.users import hadoop_user
 from loggos.client.files.atomic_write import AtomicUpload, atomic_local_file, body_of, is_temporary
+from loggos.client.files.bulk import Planned, downloads, local_size, uploads
 from loggos.client.files.copy_modes import copy_directory, local_permissions, permissions_of, restricted_mode
 from loggos.client.files.credentials import ProfileArgument, ProfileFile
 from loggos.client.files.errors import os_error
@@ -40,6 +41,7 @@ from loggos.client.files.failover import NodeSelector
 from loggos.client.files.limits import CLUSTERS_KEPT, OPEN_PIN_S, PART_BYTES, PIECE_BYTES, STREAM_PIN_S, TIMEOUT_S
 from loggos.client.files.open_files import Appender, CompressingWriter, Reader, TextWriter, Writer
 from loggos.client.files.patterns import Glob, as_pattern, copy_plan, expand_paths, move_plan
+from loggos.client.files.transfers import run_transfers
 from loggos.client.files.webhdfs import FileStatus, WebHdfs
 from loggos.client.resolver.target import is_under_test, resolve
 from loggos.client.timeouts import is_number
@@ -332,7 +334,8 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> None:
         """Download files or directories to the local file system."""
         sources, targets = copy_plan(self, rpath, LocalFileSystem(), lpath, recursive, maxdepth)
-        super().get(sources, targets, callback=callback, **options)
+        plan = [Planned(source, target) for source, target in zip(sources, targets, strict=True)]
+        run_transfers(downloads(self, plan, **options), len(plan), callback)
 
     def put(
         self,
@@ -347,20 +350,9 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         sources, targets = copy_plan(_StrictLocalFileSystem(), lpath, self, rpath, recursive, maxdepth)
         if recursive and maxdepth is None:
             _check_no_skipped_links(sources)
-        rejected = []
-        callback.set_size(len(targets))
-        for source, target in callback.wrap(zip(sources, targets, strict=True)):
-            try:
-                with callback.branched(source, target) as child:
-                    self.put_file(source, target, callback=child, **options)
-            except OSError as error:
-                if error.errno not in (errno.EINVAL, errno.EILSEQ, errno.ENAMETOOLONG):
-                    raise
-                rejected.append(error)
-        for other in rejected[1:]:
-            rejected[0].add_note(f"Also not copied: {other}")
-        if rejected:
-            raise rejected[0]
+        plan = [Planned(source, target, local_size(source)) for source, target in zip(sources, targets, strict=True)]
+        invalid_names = errno.EINVAL, errno.EILSEQ, errno.ENAMETOOLONG
+        run_transfers(uploads(self, plan, **options), len(plan), callback, invalid_names)
 
     def rename_atomically(self, old: str, new: str, overwrite: bool = False) -> None:
         """Rename to exactly the path `new`, never into a directory.
@@ -415,7 +407,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return Appender(path, self.api, status["length"])
 
     def _new_upload(self, path: str, overwrite: bool, options: dict[str, Any]) -> AtomicUpload:
-        if not overwrite and self.exists(path):  # Fail early. The rename makes the final check.
+        if not overwrite and options.get("fails_early", True) and self.exists(path):  # The rename makes the final check.
             raise os_error(errno.EEXIST, path)
         mode = options.get("permission")
         if mode is None:
@@ -434,7 +426,9 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         This is the fastest way to read a large file.
         """
         path = self._strip_protocol(path)
-        version = self.api.versioned_status(path, STREAM_PIN_S)
+        return self._stream_version(path, self.api.versioned_status(path, STREAM_PIN_S), start, end)
+
+    def _stream_version(self, path: str, version: FileStatus, start: int | None, end: int | None) -> Iterator[bytes]:
         if version["type"] == "DIRECTORY":
             raise os_error(errno.EISDIR, path)
         return self.api.read(path, version, *slice(start, end).indices(version["length"])[:2])
@@ -492,19 +486,19 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def get_file(self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any) -> None:
         """Download one file to a local path or a file object. A local file appears completely or not at all."""
-        if outfile is not None or isfilelike(lpath):
-            callback.set_size(self.size(rpath))
-            for piece in self.stream(rpath):
-                (lpath if outfile is None else outfile).write(piece)
-                callback.relative_update(len(piece))
-            return
-        info = self.info(rpath)
-        allowed = allowed_bits(permissions_of(info))
-        if info["type"] == "directory":
+        path = self._strip_protocol(rpath)
+        version = self.api.versioned_status(path, STREAM_PIN_S)
+        allowed = allowed_bits(permissions_of(version))
+        if outfile is None and isfilelike(lpath):
+            outfile = lpath
+        if outfile is None and version["type"] == "DIRECTORY":
             os.makedirs(lpath, allowed, exist_ok=True)
-        else:
-            with atomic_local_file(lpath, allowed) as file:
-                self.get_file(rpath, file, callback)
+            return
+        callback.set_size(version["length"])
+        with atomic_local_file(lpath, allowed) if outfile is None else nullcontext(outfile) as file:
+            for piece in self._stream_version(path, version, None, None):
+                file.write(piece)
+                callback.relative_update(len(piece))
 
     def cp_file(self, path1: str, path2: str, callback: Any = DEFAULT_CALLBACK, **options: Any) -> None:
         """Copy one file within this file system. The data passes through the client."""

@@ -15,7 +15,7 @@ import posixpath
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
 from loggos.client.files.connections import RequestBody
@@ -32,6 +32,13 @@ _METHODS: Final = {
 _REDIRECTED: Final = ("CREATE", "APPEND", "OPEN", "GETFILECHECKSUM", "PUTOBJECT")
 _SCANS: Final = ("GETFILECHECKSUM", "GETSNAPSHOTDIFF", "FSCK")
 _LOGGOS_ONLY: Final = ("FSCK", "GETNODES", "GETSTORAGE", "GETREPLICAS", "SETNODE", "SCRUB", "BALANCE")
+
+
+class Fetched(NamedTuple):
+    """A readable file's status and, if the file is small, the content that it had with this status."""
+
+    status: FileStatus
+    content: bytes | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +134,34 @@ class WebHdfs:
         status = self.versioned_status(path, STREAM_PIN_S)
         return b"".join(self.read(path, status, *slice(start, end).indices(status["length"])[:2]))
 
+    def open_files(self, paths: Sequence[str]) -> list[Fetched | None]:
+        """Read several small files with one request, and return an entry for each of the first paths, at least for one.
+
+        An entry is None if its path cannot be read in this way, for any reason. Only Loggos from 0.25.0 has the operation.
+        """
+        unread: list[Fetched | None] = [None] * len(paths)
+        if not self.nodes.is_loggos or any("\n" in path for path in paths):
+            return unread
+        try:
+            body = self.nodes.send(self._request("GET", "OPENFILES", "/", {"paths": "\n".join(paths)}), read_all)
+        except OSError:
+            return unread
+        head, _, contents = body.partition(b"\n")
+        found: list[Fetched | None] = []
+        end = 0
+        for status in _value(head, paths[0]):
+            content = None
+            if status is not None and status["hasContent"]:
+                content = contents[end : end + status["length"]]
+                end += status["length"]
+            found.append(None if status is None else Fetched(status, content))
+        return found if found and end == len(contents) else unread
+
+    def size_and_crc(self, path: str) -> tuple[int, int] | None:
+        """Have a node read a whole file, and return its size and CRC-32C, or None if the server has no such checksum."""
+        checksum = self.get("GETFILECHECKSUM", path, crc32c=True) if self.nodes.is_loggos else {}
+        return (checksum["fileLength"], int(checksum["bytes"], 16)) if checksum.get("algorithm") == "CRC32C" else None
+
     def read(self, path: str, version: FileStatus, start: int, end: int, pin_s: int | None = None) -> Iterator[bytes]:
         """Yield the bytes of a file from offset `start` to `end` in chunks, resuming on another node if a response is cut off.
 
@@ -206,18 +241,21 @@ class WebHdfs:
         with suppress(FileNotFoundError):
             self.get("CHECKACCESS", path, fsaction="-w-")
 
-    def overwrite(self, old: str, new: str) -> None:
+    def overwrite(self, old: str, new: str, file_id: int | None = None) -> None:
         """Rename `old` over `new`, with the checks of an overwriting CREATE.
 
         The rename fails if this user may not write `new` or, on Loggos, if another writer holds its lease.
         """
         if not self.nodes.is_loggos:
             self.check_writable(new)
-        self.rename(old, new, overwrite=True, ascreate=True)
+        self.rename(old, new, overwrite=True, file_id=file_id, ascreate=True)
 
-    def rename(self, old: str, new: str, overwrite: bool = False, **options: Any) -> None:
-        """Rename to exactly the path `new`. After a lost response, the file id shows whether the rename took effect."""
-        file_id = self.status(old)["fileId"]
+    def rename(self, old: str, new: str, overwrite: bool = False, file_id: int | None = None, **options: Any) -> None:
+        """Rename to exactly the path `new`. After a lost response, the file id shows whether the rename took effect.
+
+        A caller that knows the `file_id` of `old` saves a request.
+        """
+        file_id = file_id or self.status(old)["fileId"]
 
         def is_done() -> bool | None:
             if self._file_id(old) == file_id:

@@ -54,3 +54,20 @@ class FileChecksum:
         per_block = self._per_block if len(self._blocks) > 1 else 0
         algorithm = f"MD5-of-{per_block}MD5-of-{chunk}{'CRC32C' if digests else 'CRC32'}"
         return {"algorithm": algorithm, "bytes": struct.pack(">IQ16s4x", chunk, per_block, whole).hex(), "length": 28}
+
+
+class WholeFileCrc:
+    """Computes the CRC-32C of a whole file, which a client can compare with that of a file anywhere else."""
+
+    def __init__(self) -> None:
+        self._crc = 0
+        self._size = 0
+
+    def add(self, data: bytes) -> None:
+        """Add the next bytes of the file."""
+        self._crc = crc32c(data, self._crc)
+        self._size += len(data)
+
+    def to_json(self) -> dict[str, object]:
+        """Return the checksum as a FileChecksum JSON object, with the number of bytes that it covers."""
+        return {"algorithm": "CRC32C", "bytes": f"{self._crc:08x}", "length": 4, "fileLength": self._size}

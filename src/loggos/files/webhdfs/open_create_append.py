@@ -24,12 +24,12 @@ from loggos.files.downloads import respond_with_range
 from loggos.files.errors import ErrorKind, FilesError, file_not_found
 from loggos.files.http import HttpResponse
 from loggos.files.limits import BLOCK_BYTES_MIN, HTTP_PARSE_CACHE_SIZE, PIN_IDLE_S_MAX
-from loggos.files.namespace import checks
+from loggos.files.namespace import checks, paths
 from loggos.files.namespace.inodes import File, Inode
 from loggos.files.store.pins import VersionKey, version_of
 from loggos.files.uploads import Upload
 from loggos.files.webhdfs.call import EMPTY, LONG_MAX, PREFIX, SECOND_STEP, SHORT_MAX, Operations, WebHdfsCall, json, parameters
-from loggos.files.webhdfs.checksum import CHUNK_BYTES, FileChecksum
+from loggos.files.webhdfs.checksum import CHUNK_BYTES, FileChecksum, WholeFileCrc
 from loggos.files.webhdfs.write_operations import replication
 
 _CREATE_FLAGS: Final = (
@@ -132,7 +132,7 @@ def _block_size(call: WebHdfsCall) -> int:
 
 
 async def create(call: WebHdfsCall) -> HttpResponse:
-    """CREATE: store the request's body as a file."""
+    """CREATE: store the request's body as a file. With `fileid`, an extension, return the id of the file that has the path."""
     flags = call.words("createflag", _CREATE_FLAGS)
     if "APPEND" in flags:
         raise FilesError(ErrorKind.UNSUPPORTED, "createflag=APPEND is not supported: use op=APPEND")
@@ -141,7 +141,11 @@ async def create(call: WebHdfsCall) -> HttpResponse:
     mode = call.mode("permission", 0o644)
     unmasked = call.mode("unmaskedpermission", None)
     creation = CreateOptions(mode, replication(call), _block_size(call), overwrite, parents, unmasked)
+    wants_id = call.flag("fileid")
     await Upload(call.files, call.by, call.path, creation).run(call.request)
+    if wants_id:
+        file = call.machine.tree.resolve(paths.split(call.path)).node
+        return json({"long": None if file is None else file.id}, 201)
     scheme = "swebhdfs" if call.is_encrypted else "webhdfs"
     return HttpResponse(201, headers=f"Location: {scheme}://{call.request.headers['host']}{_quoted(call.path)}\r\n")
 
@@ -201,9 +205,9 @@ async def _open_version(call: WebHdfsCall, start: int, end: int) -> HttpResponse
 
 
 async def checksum(call: WebHdfsCall) -> HttpResponse:
-    """GETFILECHECKSUM: read the whole file and return Hadoop's checksum of it."""
+    """GETFILECHECKSUM: read the whole file and return Hadoop's checksum of it, or with `crc32c` its plain CRC-32C."""
     file = _readable(call, await call.require_inode())
-    total = FileChecksum(file.block_size)
+    total = WholeFileCrc() if call.flag("crc32c") else FileChecksum(file.block_size)
     async for packet in call.files.read(call.path, file, 0, file.length):
         total.add(b"".join(packet))
         await asyncio.sleep(0)

@@ -13,7 +13,7 @@ from typing import Final
 from loggos.files.namespace import object_names
 from loggos.files.objects import public
 from loggos.files.path_grants import MissingRight, PathGrants
-from loggos.files.webhdfs import objects, write_operations
+from loggos.files.webhdfs import objects, open_files, write_operations
 from loggos.files.webhdfs.call import WebHdfsCall
 from loggos.security.grants import ADMIN_ROLE, Operation
 
@@ -67,6 +67,11 @@ def _check_access(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRigh
     for letter, operation in (("r", READ), ("w", WRITE)):
         if letter in call.text("fsaction"):
             yield from grants.missing(operation, call.path)
+
+
+def _open_files(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+    for path in open_files.requested_paths(call):
+        yield from grants.missing(READ, path)
 
 
 def _make_directories(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
@@ -124,6 +129,7 @@ _OPERATIONS_BY_RULE: Final[tuple[tuple[Rule, str], ...]] = (
     (_on_tree(DESCRIBE), "GETCONTENTSUMMARY GETQUOTAUSAGE FSCK GETSNAPSHOTDIFF GETSNAPSHOTDIFFLISTING"),
     (_on_path(READ), "OPEN GETFILECHECKSUM GETFILEBLOCKLOCATIONS GET_BLOCK_LOCATIONS GETXATTRS LISTXATTRS"),
     (_on_path(READ), "GETOBJECTHEADERS"),
+    (_open_files, "OPENFILES"),
     (_on_object(CREATE, WRITE), "PUTOBJECT"),
     (_on_object(DELETE), "DELETEOBJECT"),
     (_make_directories, "MKDIRS"),

@@ -21,6 +21,7 @@ from loggos.files.webhdfs import (
     block_health,
     objects,
     open_create_append,
+    open_files,
     read_operations,
     snapshots,
     tokens,
@@ -48,7 +49,7 @@ logger = logging.getLogger(__name__)
 OPERATIONS: Final[Operations] = {
     **read_operations.OPERATIONS, **write_operations.OPERATIONS, **open_create_append.OPERATIONS, **block_health.OPERATIONS,
     **attributes.OPERATIONS, **snapshots.OPERATIONS, **admin.OPERATIONS, **tokens.OPERATIONS, **unsupported.OPERATIONS,
-    **objects.OPERATIONS,
+    **objects.OPERATIONS, **open_files.OPERATIONS,
 }  # fmt: skip
 _METHODS: Final = "HEAD, DELETE, POST, GET, OPTIONS, PUT"
 _BY_ID: Final = re.compile(r"/\.reserved/\.inodes/([0-9]{1,19})(/.*)?")

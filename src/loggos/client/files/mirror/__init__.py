@@ -9,5 +9,6 @@ stripped_objects          the mirror of objects into a directory of Loggos that 
 urls, overlap             opening a source and a target, and the check that neither contains the other
 s3_root, loggos_root      the keys and headers of S3 and of Loggos
 roots                     a source or target on any fsspec file system
+steps                     the work on one file
 listings, headers         pure conversions between paths and keys, and the headers that belong to an object
 """

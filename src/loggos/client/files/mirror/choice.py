@@ -10,7 +10,7 @@ as files, and a *bucket* there is a top-level directory with a valid bucket name
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection, Iterator
 from typing import Protocol
 
 from loggos.base.reserved_names import STEM
@@ -19,6 +19,7 @@ from loggos.client.files.mirror.listings import keys_by_path
 from loggos.client.files.mirror.loggos_root import LoggosRoot
 from loggos.client.files.mirror.objects import ObjectMirror
 from loggos.client.files.mirror.roots import ObjectRoot, Root
+from loggos.client.files.mirror.steps import Step
 from loggos.client.files.mirror.stripped_objects import StrippedObjectMirror
 from loggos.client.files.mirror.urls import open_root
 
@@ -46,11 +47,8 @@ class Mirror(Protocol):
     def rounds(self) -> list[list[str]]:
         """Return the names of the source's files, in groups. Those of one group can be copied concurrently."""
 
-    def is_same(self, name: str) -> bool:
-        """Return whether the target has an exact copy of a file."""
-
-    def copy(self, name: str, on_progress: Callable[[int], object]) -> None:
-        """Copy a file, and verify the copy."""
+    def steps(self, names: list[str]) -> Iterator[Step]:
+        """Yield the step for each file of a group. Small files may be read in batches meanwhile."""
 
     def unlisted(self, copied: Collection[str]) -> list[str]:
         """Return the names that the target's listing lacks after these files were copied."""

@@ -12,12 +12,14 @@ from __future__ import annotations
 import errno
 import json
 import posixpath
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property, partial
 from typing import Any
 
 from loggos.base.file_modes import FILE_MODE, Permissions, is_too_open
 from loggos.base.reserved_names import BUCKET_NAME, EMPTY, OBJECT
+from loggos.client.files.atomic_write import AtomicUpload
+from loggos.client.files.bulk import read_ahead
 from loggos.client.files.connections import RequestBody
 from loggos.client.files.copy_modes import allowed_at, create_directory, permissions_of
 from loggos.client.files.filesystem import LoggosFileSystem
@@ -36,6 +38,7 @@ class LoggosRoot(ObjectRoot):
     """A directory of a `LoggosFileSystem`. A source may be any directory, also in a snapshot. A target must be in a bucket."""
 
     fs: LoggosFileSystem
+    _serves_crc = True  # until the server has answered with another checksum, which costs it much more
 
     @cached_property
     def serves_objects(self) -> bool:
@@ -70,6 +73,31 @@ class LoggosRoot(ObjectRoot):
     def create_file(self, name: str, allowed: int) -> Any:
         """Open a file for writing, in place of any earlier one, with at most the `allowed` permission bits."""
         return self.fs.open(self.top + name, "wb", permission=FILE_MODE & allowed)
+
+    def write_verified(self, name: str, content: bytes, allowed: int) -> bool:
+        """Write a small file with at most the `allowed` bits. Returns False, and keeps nothing, if it reads back differently."""
+        upload = AtomicUpload(self.fs.api, self.top + name, True, {"permission": f"{FILE_MODE & allowed:o}"})
+        upload.add(RequestBody(len(content), lambda: [content]))
+        if upload.read_back() != content:
+            upload.discard()
+            return False
+        upload.publish()
+        return True
+
+    def pieces(self, name: str) -> Iterator[bytes]:
+        """Yield the content of a file, from a single request."""
+        yield from self.fs.stream(self.top + name)
+
+    def checksum(self, name: str) -> tuple[int, int]:
+        """Return the size and the CRC-32C of a file. A node reads it, so that the content need not cross the network."""
+        found = self.fs.api.size_and_crc(self.top + name) if self._serves_crc else None
+        if found is None:
+            self._serves_crc = False
+        return found or super().checksum(name)
+
+    def small_contents(self, names: Sequence[str]) -> Iterator[bytes | None]:
+        """Yield the content of each small file, or None for one that did not arrive in a batch."""
+        return (None if each is None else each.content for each in read_ahead(self.fs.api, [self.top + name for name in names]))
 
     def create_directory(self, name: str, allowed: int) -> None:
         """Create a directory with at most the `allowed` permission bits, unless it exists. The name "" is the root."""

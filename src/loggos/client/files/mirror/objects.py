@@ -22,6 +22,7 @@ from loggos.client.files.mirror import headers
 from loggos.client.files.mirror.listings import prefixes
 from loggos.client.files.mirror.overlap import check_roots
 from loggos.client.files.mirror.roots import TEMPORARY_NAME, Content, ObjectRoot, Root, checksum
+from loggos.client.files.mirror.steps import Step, one_by_one
 
 
 class _Reading:
@@ -127,6 +128,10 @@ class ObjectMirror:
         directories = self._directories()
         last = [key for key in self.sizes if f"{key}/" in directories]
         return [[key for key in self.sizes if f"{key}/" not in directories], last]
+
+    def steps(self, names: list[str]) -> Iterator[Step]:
+        """Yield the step for each object. Its headers take a request of their own, so nothing is read ahead."""
+        return one_by_one(names, self.is_same, self.copy)
 
     def _allowed(self, key: str) -> int:
         """Return the permission bits that a copy may have. Objects bring no directories, so each carries their limits too."""

@@ -12,7 +12,7 @@ import os
 import posixpath
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any, Final, NamedTuple
@@ -25,7 +25,7 @@ from loggos.base.fs_glob import ANY_DEPTH, FileInfo, glob_entries
 from loggos.client.files.atomic_write import create_local_file, is_temporary
 from loggos.client.files.copy_modes import local_permissions, permissions_of
 from loggos.client.files.errors import os_error
-from loggos.client.files.limits import PIECE_BYTES
+from loggos.client.files.limits import PIECE_BYTES, SMALL_BYTES
 from loggos.client.files.mirror.headers import Headers
 from loggos.client.files.mirror.listings import TOP, Listed, Tree, as_keys
 
@@ -67,6 +67,15 @@ def checksum(pieces: Iterable[bytes]) -> tuple[int, int]:
     return size, crc
 
 
+def _small_local_content(path: str) -> bytes | None:
+    try:
+        with open(path, "rb") as file:
+            content = file.read(SMALL_BYTES + 1)
+    except OSError:
+        return None
+    return content if len(content) <= SMALL_BYTES else None
+
+
 class Root:
     """The directory `path` of the file system `fs`, which the user has named as `url`. Names and keys are relative to it."""
 
@@ -95,11 +104,16 @@ class Root:
         entries = {}
         refused = {}
         for info in found:
-            name = posixpath.relpath(f"/{info['name']}", f"/{self.top}")
+            name = self._relative(info["name"])
             entries[name] = info
             if info["type"] not in ("file", "directory"):
                 refused[name] = "a pipe, socket or device cannot be copied: move it out of the source"
         return Tree(dict(sorted(entries.items())), refused)
+
+    def _relative(self, path: str) -> str:
+        if path.startswith(self.top):  # `relpath` would take as long as the rest of the listing.
+            return posixpath.normpath(path.removeprefix(self.top).lstrip("/"))
+        return posixpath.relpath(f"/{path}", f"/{self.top}")
 
     @cached_property
     def tree(self) -> Tree:
@@ -162,6 +176,14 @@ class Root:
         with self.fs.open(self.top + name, "rb") as file:
             while piece := file.read(PIECE_BYTES):
                 yield piece
+
+    def checksum(self, name: str) -> tuple[int, int]:
+        """Read a file, and return its size and its CRC-32C."""
+        return checksum(self.pieces(name))
+
+    def small_contents(self, names: Sequence[str]) -> Iterator[bytes | None]:
+        """Yield the content of each small file, or None for one that is not quick to read, or whose reading fails."""
+        return (_small_local_content(self.top + name) if self.is_local else None for name in names)
 
     def open(self, key: str, listed: Listed) -> Content:
         """Return the size and the content of a key. `listed` is its entry in `keys`. Raises OSError for a broken link."""

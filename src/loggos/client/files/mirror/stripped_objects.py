@@ -8,12 +8,13 @@ error that the user can correct by choosing another target. The content is copie
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from loggos.client.files.directory_sync import DirectoryMirror
 from loggos.client.files.errors import os_error
 from loggos.client.files.mirror import headers
 from loggos.client.files.mirror.roots import Root
+from loggos.client.files.mirror.steps import Step, one_by_one
 
 
 class StrippedObjectMirror(DirectoryMirror):
@@ -23,6 +24,10 @@ class StrippedObjectMirror(DirectoryMirror):
         super().__init__(source, target, dry_run)
         self._why = why
         self._keys_by_path = {listed.path or key: key for key, listed in source.keys.items()}
+
+    def steps(self, names: list[str]) -> Iterator[Step]:
+        """Yield the step for each object. Its headers take a request of their own, so nothing is read ahead."""
+        return one_by_one(names, self.is_same, self.copy)
 
     def is_same(self, name: str) -> bool:
         """Return whether the target file has the source's content.

@@ -1,0 +1,1 @@
+"""Benchmarks of our own commands, each against the best stock tool for its job."""

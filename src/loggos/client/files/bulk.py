@@ -1,0 +1,105 @@
+"""Plans the upload or download of many files with few requests.
+
+Each shortcut here only ever succeeds. A file for which it fails is copied in the ordinary way, which raises the proper error, and
+which also serves Apache HDFS and older nodes.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any, NamedTuple
+
+from loggos.base.file_modes import allowed_bits
+from loggos.client.files.atomic_write import atomic_local_file
+from loggos.client.files.copy_modes import permissions_of
+from loggos.client.files.limits import BATCH_FILES_MAX, BATCH_PATHS_BYTES, PIECE_BYTES
+from loggos.client.files.transfers import Transfer, start
+from loggos.client.files.webhdfs import Fetched, WebHdfs
+
+
+class Planned(NamedTuple):
+    """A file or directory to copy. `size` is None for a directory, or if it is unknown."""
+
+    source: str
+    target: str
+    size: int | None = None
+
+
+def _first_batch(paths: Sequence[str]) -> Sequence[str]:
+    """Return the leading paths that fit into one request, and at least one."""
+    size = 0
+    for count, path in enumerate(paths):
+        size += len(os.fsencode(path))
+        if count and size > BATCH_PATHS_BYTES:
+            return paths[:count]
+    return paths
+
+
+def read_ahead(api: WebHdfs, paths: Sequence[str]) -> Iterator[Fetched | None]:
+    """Yield what `WebHdfs.open_files` finds for each path. The next batch is fetched while the caller works on this one."""
+    if len(paths) < 2:
+        yield from [None] * len(paths)
+        return
+
+    def fetch(first: int) -> list[Fetched | None]:
+        return api.open_files(_first_batch(paths[first : first + BATCH_FILES_MAX]))
+
+    pool = ThreadPoolExecutor(1)
+    try:
+        batch = fetch(0)
+        count = len(batch)
+        while count < len(paths):
+            wait = start(pool, partial(fetch, count))
+            yield from batch
+            batch = wait()
+            count += len(batch)
+        yield from batch
+    finally:
+        pool.shutdown(wait=False)
+
+
+def _save(fetched: Fetched, path: str, callback: Any) -> None:
+    assert fetched.content is not None
+    callback.set_size(len(fetched.content))
+    with atomic_local_file(path, allowed_bits(permissions_of(fetched.status))) as file:
+        callback.relative_update(file.write(fetched.content))
+
+
+def downloads(fs: Any, plan: Sequence[Planned], **options: Any) -> Iterator[Transfer]:
+    """Yield a transfer from the LoggosFileSystem `fs` for each entry of the plan. Small files arrive in batches."""
+    found = read_ahead(fs.api, [fs._strip_protocol(each.source) for each in plan])
+    for (source, target, size), fetched in zip(plan, found, strict=True):
+        if fetched is not None and fetched.content is not None:
+            yield Transfer(source, target, len(fetched.content), partial(_save, fetched, target), is_quick=True)
+        else:
+            known_size = size if fetched is None else fetched.status["length"]
+            yield Transfer(source, target, known_size, partial(fs.get_file, source, target, **options))
+
+
+def local_size(path: str) -> int | None:
+    """Return the size of a regular local file, and None for anything else."""
+    return os.path.getsize(path) if os.path.isfile(path) else None
+
+
+def uploads(fs: Any, plan: Iterable[Planned], mode: str = "overwrite", **options: Any) -> Iterator[Transfer]:
+    """Yield a transfer to the LoggosFileSystem `fs` for each entry of the plan. `mode` and `options` are those of `put_file`.
+
+    With "create", small files are written without an early look at their targets, until one fails. A file that may replace
+    another always needs that look, because it must not be more open for a moment.
+    """
+    expects_new = mode == "create" and not fs._intrans  # A transaction would fail only at its end.
+
+    def upload(each: Planned, callback: Any) -> None:
+        nonlocal expects_new
+        if expects_new and each.size is not None and each.size <= PIECE_BYTES:
+            try:
+                fs.put_file(each.source, each.target, callback, mode, fails_early=False, **options)
+                return
+            except OSError:
+                expects_new = False
+        fs.put_file(each.source, each.target, callback, mode, **options)
+
+    return (Transfer(*each, partial(upload, each)) for each in plan)

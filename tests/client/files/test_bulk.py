@@ -1,0 +1,150 @@
+"""Copies of many files take few requests, and end as copies one by one would."""
+
+import random
+import subprocess
+import sys
+import threading
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+from crc32c import crc32c
+from fsspec.callbacks import Callback
+
+from loggos.client.files.bulk import read_ahead
+from loggos.client.files.connections import RequestBody
+from loggos.client.files.directory_sync import DirectoryMirror
+from loggos.client.files.errors import error_from_response
+from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.client.files.limits import SMALL_BYTES
+from loggos.client.files.mirror.loggos_root import LoggosRoot
+from loggos.host.processes import child_environment
+from tests.jobs.kit import tree
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+UNKNOWN_OPERATION = b'{"RemoteException": {"exception": "IllegalArgumentException", "message": "not a valid GET operation"}}'
+
+
+class Relay:
+    """Stands between a client and its nodes. It counts requests by operation, and passes each through `change`."""
+
+    is_loggos = True
+
+    def __init__(self, files, change):
+        self.nodes = files.api.nodes
+        self.change = change
+        self.sent = []
+        files.api = replace(files.api, nodes=self)
+
+    def send(self, request, read_response):
+        self.sent.append(request.query["op"])
+        return self.nodes.send(self.change(request), read_response)
+
+
+def as_to_an_older_node(request):
+    if request.query["op"] == "OPENFILES":
+        raise error_from_response(400, UNKNOWN_OPERATION, request.path)
+    return replace(request, query={name: value for name, value in request.query.items() if name not in ("fileid", "crc32c")})
+
+
+@pytest.fixture
+def files(file_server):
+    return LoggosFileSystem(file_server.hosts)
+
+
+@pytest.fixture
+def here(tmp_path):
+    """40 small files, and one that is too large for a batch."""
+    for number in range(41):
+        (folder := tmp_path / "here" / str(number % 2)).mkdir(parents=True, exist_ok=True)
+        (folder / f"{number} ,+%é").write_bytes(random.Random(number).randbytes(SMALL_BYTES + 1 if number == 7 else number))
+    return tmp_path / "here"
+
+
+def mirror(source, target):
+    """Mirror with the client library, and return the names that were copied."""
+    steps = DirectoryMirror(source, target)
+    copied = []
+    for step in steps.steps(list(steps.sizes)):
+        if not step.is_same():
+            step.copy(lambda size: None)
+            copied.append(step.name)
+    return copied
+
+
+def test_new_files_take_two_requests_each_and_come_back_in_a_batch(files, top, here, tmp_path):
+    relay = Relay(files, lambda request: request)
+    files.put(str(here), top, recursive=True, mode="create")
+    sent = Counter(relay.sent)
+    assert sent["CREATE"] == sent["RENAME"] == 41 and sent["GETFILESTATUS"] < 10
+    relay.sent.clear()
+    files.get(top, str(tmp_path / "back"), recursive=True)
+    assert tree(tmp_path / "back") == tree(here)
+    assert relay.sent.count("OPENFILES") == relay.sent.count("OPEN") == 1
+
+
+def test_batches_that_end_early_leave_out_no_file(files, top):
+    contents = {f"{top}/{number}{'n' * 200}": bytes([number]) * SMALL_BYTES for number in range(25)}
+    files.pipe(contents)
+    paths = [top, *contents, f"{top}/absent"]
+    found = [each and each.content for each in read_ahead(files.api, paths)]
+    assert found == [None, *contents.values(), None]
+    assert 1 < len(files.api.open_files(list(contents))) < len(contents)
+
+
+def test_a_file_that_a_batch_leaves_out_is_named(files, file_server, top, tmp_path):
+    files.pipe({f"{top}/a": b"a", f"{top}/private": b"secret"})
+    files.chmod(f"{top}/private", 0o600)
+    with pytest.raises(PermissionError) as raised:
+        LoggosFileSystem(file_server.hosts, user="eve").get(top, str(tmp_path / "back"), recursive=True)
+    assert raised.value.filename == f"{top}/private" and tree(tmp_path / "back") == {"a": b"a"}
+
+
+def test_an_exclusive_upload_replaces_nothing_and_leaves_no_draft(files, top, here):
+    files.pipe(taken := f"{top}/0/2 ,+%é", b"old")
+    with pytest.raises(FileExistsError) as raised:
+        files.put(f"{here}/", top, recursive=True, mode="create")
+    assert raised.value.filename == taken and files.cat_file(taken) == b"old"
+    assert not [path for path, _ in files.api.listing(f"{top}/0") if "COPYING" in path]
+
+
+@pytest.mark.parametrize("change", [lambda request: request, as_to_an_older_node], ids=["this release", "older"])
+def test_a_mirror_finds_changes_that_keep_the_size(files, top, here, tmp_path, change):
+    Relay(files, change)
+    there = lambda: LoggosRoot(top, files, top)
+    assert len(mirror(str(here), there())) == len(mirror(there(), str(tmp_path / "back"))) == 41
+    changed = ["0/2 ,+%é", "1/7 ,+%é"]
+    for name in changed:
+        (here / name).write_bytes((here / name).read_bytes()[::-1])
+    assert mirror(str(here), there()) == mirror(there(), str(tmp_path / "back")) == changed
+    files.get(top, str(tmp_path / "got"), recursive=True)
+    assert tree(tmp_path / "got") == tree(tmp_path / "back") == tree(here)
+
+
+@pytest.mark.parametrize("size", [3, SMALL_BYTES + 1])
+def test_a_mirror_keeps_no_copy_that_reads_back_differently(files, top, tmp_path, size):
+    (tmp_path / "f").write_bytes(b"x" * size)
+    Relay(files, lambda request: replace(request, body=RequestBody(size, lambda: [bytes(size)])) if request.body else request)
+    with pytest.raises(OSError, match="its copy differs"):
+        mirror(str(tmp_path), LoggosRoot(top, files, top))
+    assert not list(files.api.listing(top))
+
+
+def test_a_node_computes_the_crc_of_a_whole_file(files, top):
+    files.pipe(top, content := random.Random(1).randbytes(3 << 20))
+    assert files.api.size_and_crc(top) == (len(content), crc32c(content))
+
+
+def test_a_callback_counts_every_file_in_the_callers_thread(files, top, here):
+    threads = set()
+    callback = Callback(hooks={"note": lambda *_, **__: threads.add(threading.current_thread())})
+    files.put(str(here), top, recursive=True, callback=callback)
+    assert callback.value == callback.size == 41 + 3 and threads == {threading.current_thread()}
+
+
+def test_a_program_can_upload_while_it_exits(files, top, here):
+    upload = f"atexit.register(F({files.cluster!r}).put, {str(here)!r}, {top!r}, recursive=True)"
+    program = f"import atexit; from loggos.client.files.filesystem import LoggosFileSystem as F; {upload}"
+    subprocess.run([sys.executable, "-c", program], env=child_environment(), check=True)
+    assert len(files.find(top)) == 41
