@@ -98,7 +98,7 @@ class AtomicUpload:
         self._overwrite = overwrite
         self._creation = creation
         self._first = ""
-        self._first_id: int | None = None  # its file id, if the server has told it
+        self._first_id: int | None = None  # its file id, if the server has returned it
         self._final_permission: str | None = None  # set while the owner has more rights, to join parts
         self._names: list[str] = []  # the temporary files that may exist
 
