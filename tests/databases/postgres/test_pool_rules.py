@@ -1,5 +1,7 @@
 """The size, the metrics and the refusals of a database's pool."""
 
+from itertools import pairwise
+
 import pytest
 
 from loggos.databases.postgres.health.backends import Backend
@@ -7,7 +9,7 @@ from loggos.databases.postgres.health.connections import freeing_remedy, holders
 from loggos.databases.postgres.instance.programs import DatabaseError
 from loggos.databases.postgres.pool.monitor import Waited, metrics_of
 from loggos.databases.postgres.pool.program import find_pgbouncer
-from loggos.databases.postgres.pool.schema_changes import Schema
+from loggos.databases.postgres.pool.schema_changes import ClientMemory, Column, Schema
 from loggos.fleet.managed.postgres.rules import pool_size
 
 
@@ -28,25 +30,42 @@ def test_only_a_wait_for_a_full_pool_counts():
     assert without_primary == {"pool_clients": 50, "pool_connections": 0, "pool_size": 16, "pool_waiting": 0}
 
 
-INTEGER, REAL, TEXT, LONGER_TEXT = (23, -1), (700, -1), (1043, 14), (1043, 24)
+ID, REAL_ID = Column("id", 23, -1), Column("id", 700, -1)
+NAME, LONGER_NAME, TITLE = Column("name", 1043, 14), Column("name", 1043, 24), Column("title", 1043, 14)
+PRICE = Column("price", 700, -1)
+
+
+def schema(*columns):
+    return Schema({"public.t": list(columns)} if columns else {}, [])
 
 
 @pytest.mark.parametrize(
-    ("tables", "outdates_connections", "outdates_clients"),
+    ("steps", "is_outdated"),
     [
-        ({"t": {1: INTEGER, 2: TEXT}, "further": {1: REAL}}, False, False),
-        ({}, False, False),
-        ({"t": {1: INTEGER, 2: TEXT, 3: REAL}}, True, False),
-        ({"t": {1: INTEGER}}, True, False),
-        ({"t": {1: INTEGER, 2: LONGER_TEXT}}, True, False),
-        ({"t": {1: REAL, 2: TEXT}}, True, True),
-        ({"t": {1: INTEGER, 3: REAL}}, True, True),
+        ([(ID, NAME, PRICE)], False),
+        ([(ID,)], False),
+        ([(ID, LONGER_NAME)], False),
+        ([(ID, TITLE)], False),
+        ([(), (ID, NAME)], False),
+        ([(REAL_ID, NAME)], True),
+        ([(), (REAL_ID, NAME)], True),
+        ([(ID, NAME, PRICE), (ID, PRICE)], True),  # for `SELECT *`
+        ([(NAME,), (NAME, PRICE, REAL_ID)], True),
     ],
 )
-def test_only_another_type_disconnects_the_clients(tables, outdates_connections, outdates_clients):
-    former = Schema({"t": {1: INTEGER, 2: TEXT}}, [])
-    present = Schema(tables, [])
-    assert (present.outdates_connections(former), present.outdates_clients(former)) == (outdates_connections, outdates_clients)
+def test_only_a_result_with_other_types_disconnects_the_clients(steps, is_outdated):
+    memory = ClientMemory()
+    schemas = [schema(*columns) for columns in ((ID, NAME), *steps)]
+    assert schemas[1].outdates_connections(schemas[0])
+    found = [memory.is_outdated(former, present, [1]) for former, present in pairwise(schemas)]
+    assert found == [False] * (len(steps) - 1) + [is_outdated]
+
+
+def test_types_that_only_ended_tasks_have_seen_and_further_tables_change_nothing():
+    memory = ClientMemory()
+    assert not memory.is_outdated(schema(ID, NAME), schema(ID, NAME, PRICE), [1, 2])
+    assert not memory.is_outdated(schema(ID, NAME, PRICE), schema(ID, PRICE), [3, 4])
+    assert not schema(ID).outdates_connections(schema())
 
 
 def holders(**counts):

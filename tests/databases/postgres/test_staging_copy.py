@@ -237,6 +237,22 @@ def test_a_copy_that_is_killed_at_any_step_leaves_the_former_data_or_the_whole_m
     assert traces(fleet, TARGET, SECRET) == []
 
 
+HISTORY = """
+CREATE TABLE people AS SELECT 'private' AS name;
+CREATE TABLE history (name text);
+CREATE FUNCTION remember() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO history VALUES (OLD.name); RETURN NULL; END';
+CREATE CONSTRAINT TRIGGER remember AFTER UPDATE ON people INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION remember();
+"""
+
+
+@pytest.mark.full
+def test_a_deferred_trigger_does_not_refill_a_history_that_the_script_has_emptied(fleet, tmp_path):
+    query(url_of(fleet), HISTORY)
+    fleet.cli(*command(tmp_path, "UPDATE people SET name = 'masked'; TRUNCATE history;"))
+    assert staging(fleet, "TABLE people UNION ALL TABLE history") == [("masked",)]
+    query(url_of(fleet), "DROP TABLE people, history")
+
+
 LARGE = """
 CREATE TYPE mood AS ENUM ('glad');
 CREATE TABLE "Odd ""one.*" (gone int, id serial PRIMARY KEY, body text, tags text[],

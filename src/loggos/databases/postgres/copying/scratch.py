@@ -23,7 +23,7 @@ from loggos.fleet.managed.postgres.names import DATABASE, OWNER, SUPERUSER
 
 # Nothing here has to survive a crash. The log is left without statements, since nobody reads it.
 _SETTINGS: Final = {"fsync": "off", "full_page_writes": "off", "log_statement": "none", "log_min_duration_statement": "-1"}
-_WRITABLE: Final = "-c default_transaction_read_only=off"
+_WRITABLE: Final = "-c default_transaction_read_only=off -c statement_timeout=0"
 # With the role "replica", no event trigger fires.
 _SUPERUSER_OPTIONS: Final = (
     f"{_WRITABLE} -c search_path=pg_catalog -c role=none -c local_preload_libraries= -c session_replication_role=replica "
@@ -130,7 +130,8 @@ def disarm(source: str) -> list[str]:
 def mask(script: str) -> None:
     """Run the masking script, and commit it. Raises DatabaseError unless it has taken effect."""
     with Connection(owner_login()) as owner:
-        owner.rows("BEGIN")
+        # A deferred trigger would save former values after the script has emptied its history table.
+        owner.rows("BEGIN; SET CONSTRAINTS ALL IMMEDIATE")
         transaction = owner.value("SELECT pg_catalog.pg_current_xact_id()")
         try:
             owner.rows(script)

@@ -116,7 +116,7 @@ class Target:
         self._superuser = superuser
         self._bin = find_programs(superuser.version)  # The target's version of pg_dump can read every earlier one.
         # The exchange waits for the standby, and thereby for all earlier commits.
-        options = f"-c role={OWNER} -c search_path=pg_catalog -c synchronous_commit=off"
+        options = f"-c role={OWNER} -c search_path=pg_catalog -c synchronous_commit=off -c statement_timeout=0"
         self._owner = server.libpq("postgres") | dict(owner) | {"PGOPTIONS": options}
         if run([self._bin / "psql", "-XAtqw", "--set=ON_ERROR_STOP=1"], MAY_STOP_TRACKING, self._owner) == "t":
             options += f" -c {TRACK}=none"  # The load would displace the application's slowest statements.

@@ -8,9 +8,9 @@ the database are replaced. If a column has another type, a client would also mis
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -25,35 +25,58 @@ _LOGIN_S: Final = 0.05  # between two looks at whether PgBouncer is signing in t
 # This returns a `Schema` as JSON unless it has the given digest. health/statements.py knows the query by "loggos_pool".
 _SCHEMA: Final = """
 SELECT md5(schema) AS digest, CASE WHEN md5(schema) <> '{digest}' THEN schema END AS schema FROM (SELECT jsonb_build_object(
-  'tables', (SELECT coalesce(jsonb_object_agg(relnamespace || '.' || relname, (
-      SELECT coalesce(jsonb_object_agg(attnum, ARRAY[atttypid::int8, atttypmod]), '{{}}') FROM pg_attribute
-      WHERE attrelid = pg_class.oid AND attnum > 0 AND NOT attisdropped)), '{{}}')
+  'tables', (SELECT coalesce(jsonb_object_agg(relnamespace::regnamespace || '.' || relname, ARRAY(
+      SELECT jsonb_build_array(attname, atttypid::int8, atttypmod) FROM pg_attribute
+      WHERE attrelid = pg_class.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum)), '{{}}')
     FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't' AND NOT relispartition),
   'settings', ARRAY(SELECT (setdatabase, setrole, setconfig)::text FROM pg_db_role_setting ORDER BY 1))::text AS schema
 ) loggos_pool
 """
 
-Columns = dict[int, tuple[int, int]]  # the type and its modifier, such as a length, by the column's number
+Selection = tuple[str, str | int]  # a table, with the name of one column or the number of all
+Types = tuple[int, ...]
+
+
+class Column(NamedTuple):
+    """A column, with the OID of its type. The modifier is a length or a precision."""
+
+    name: str
+    type: int
+    modifier: int
 
 
 class Schema(msgspec.Struct, frozen=True):
     """The columns of a database's tables and views, and the settings of its roles, which a session reads only at its start."""
 
-    tables: dict[str, Columns]
+    tables: dict[str, list[Column]]
     settings: list[str]
 
     def outdates_connections(self, former: Schema) -> bool:
         """Return whether a connection to the database may have outdated statements or settings."""
-        return self.settings != former.settings or any(self.tables.get(name, old) != old for name, old in former.tables.items())
+        return self.settings != former.settings or any(self.tables.get(name) != old for name, old in former.tables.items())
 
-    def outdates_clients(self, former: Schema) -> bool:
-        """Return whether a client that has prepared a statement may take one of its columns for another type."""
-        return any(_is_retyped(old, self.tables.get(name, old)) for name, old in former.tables.items())
+    def results(self) -> Iterator[tuple[Selection, Types]]:
+        """Yield the types that a statement gets for each column, and for `*`. A driver notices another number of columns."""
+        for table, columns in self.tables.items():
+            yield (table, len(columns)), tuple(column.type for column in columns)
+            yield from (((table, column.name), (column.type,)) for column in columns)
 
 
-def _is_retyped(old: Columns, new: Columns) -> bool:
-    is_replaced = bool(old.keys() - new.keys()) and bool(new.keys() - old.keys())
-    return is_replaced or any(old[number][0] != new[number][0] for number in old.keys() & new.keys())
+class ClientMemory:
+    """The types that a pool's clients may remember, for as long as any task lives that could have seen them."""
+
+    def __init__(self) -> None:
+        self._seen: dict[Selection, tuple[Types, int]] = {}  # each with the latest of those tasks
+
+    def is_outdated(self, former: Schema, present: Schema, tasks: Sequence[int]) -> bool:
+        """Record a change of the schema, and return whether a client could misread a result. If so, all must be disconnected."""
+        oldest, latest = min(tasks), max(tasks)
+        self._seen = {selection: (types, task) for selection, (types, task) in self._seen.items() if task >= oldest}
+        self._seen |= {selection: (types, latest) for selection, types in former.results()}
+        if all(self._seen[selection][0] == types for selection, types in present.results() if selection in self._seen):
+            return False
+        self._seen = {}
+        return True
 
 
 class SchemaWatcher:
@@ -76,10 +99,11 @@ class SchemaWatcher:
     async def _watch(self, name: str) -> None:
         digest = ""
         known: Schema | None = None
+        memory = ClientMemory()
         while pool := self._running().get(name):
             with suppress(OSError, EOFError):  # The next check finds the same change.
                 async with asyncio.timeout(WAIT_S_MAX):
-                    digest, known = await self._check(name, pool, digest, known)
+                    digest, known = await self._check(name, pool, digest, known, memory)
             await self._until_due(name, pool["clients"])
         self._watched.remove(name)
 
@@ -93,7 +117,9 @@ class SchemaWatcher:
                 return
             await self._agent.changed(min(due_s - loop.time(), CHECK_S))
 
-    async def _check(self, name: str, pool: PoolSettings, digest: str, known: Schema | None) -> tuple[str, Schema | None]:
+    async def _check(
+        self, name: str, pool: PoolSettings, digest: str, known: Schema | None, memory: ClientMemory
+    ) -> tuple[str, Schema | None]:
         """Act on the changes since the `known` schema, and return the present one with its digest."""
         # An unused pool is left alone, so that it opens no connection.
         (users,) = await query(pool, MONITOR, CONSOLE, "SHOW POOLS")
@@ -104,7 +130,7 @@ class SchemaWatcher:
         if row["digest"] == digest:
             return digest, known
         present = msgspec.json.decode(row["schema"], type=Schema)
-        if known is not None and present.outdates_clients(known):
+        if known is not None and memory.is_outdated(known, present, pool["clients"]):
             await self._restart(name, "a column has another type")
         elif known is not None and present.outdates_connections(known):
             await _reconnect(pool)
