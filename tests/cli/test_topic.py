@@ -177,6 +177,29 @@ def test_reading_stops_at_a_line_that_no_broker_accepts(is_raw: bool) -> None:
     assert "line 3 is too large" in str(lines.failure) and pipe.read_bytes < 101 << 20
 
 
+class Pipe(io.RawIOBase):
+    """A pipe through which the `chunks` arrive one at a time."""
+
+    def __init__(self, *chunks: bytes) -> None:
+        self.chunks = list(chunks)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        data = self.chunks.pop(0) if self.chunks else b""
+        buffer[: len(data)] = data
+        return len(data)
+
+
+@pytest.mark.parametrize("fault", [b"\xff", b"\0"])
+def test_a_pipe_yields_each_line_on_arrival_and_all_before_a_fault(fault: bytes) -> None:
+    pipe = Pipe(b"\xef", b"\xbb\xbfone\n", b"two\nthr", b"ee\nfour\nfi" + fault + b"ve\nsix\n")
+    lines = InputLines(io.BufferedReader(pipe))
+    assert [(line, len(pipe.chunks)) for line in lines] == [(b"one", 2), (b"two", 1), (b"three", 0), (b"four", 0)]
+    assert "line 5 has" in str(lines.failure)
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 def test_lines_that_span_blocks_arrive_whole(encoding: str) -> None:
     texts = ["é" * 70_001, "", "x" * 65_535, "y" * 65_536, "東" * 50_000]

@@ -54,12 +54,12 @@ def require_configured(servers: str, settings: dict[str, str]) -> str:
 
 def brokers_of(cluster: ClusterChoice) -> str:
     """Ask the nodes of a Loggos cluster for the addresses of its brokers."""
-    from loggos.server.admin.node_status import admin_page
-
     addresses = parse_cluster(cluster.hosts)
     require_cluster(",".join(addresses), cluster.profile)
 
     def from_admin_ports() -> list[str]:
+        from loggos.server.admin.node_status import admin_page
+
         registrations: list[dict[str, Any]] = []
         for address in addresses:
             registrations = registrations or admin_page(address, cluster.profile, STATUS_TIMEOUT_MS / 1000).get("parts", [])

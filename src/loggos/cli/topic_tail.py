@@ -23,6 +23,7 @@ from loggos.client.timeouts import parse_timeout
 
 if TYPE_CHECKING:
     from loggos.analytics.decoding.formats import RecordDecoder
+    from loggos.client.streams.reader import TopicReader
 
 _DECODE_HELP = "Decode records, or print them as stored [default: decode on a terminal, or with --schema or --registry]"
 
@@ -58,10 +59,10 @@ def tail(
             topic_schema = load_schema(name, brokers.direct_servers, brokers.settings, options)
             decoder = RecordDecoder(name, topic_schema, RegistrySettings.for_option(registry))
         with located.topic(name) as topic, closing(topic._reader(group, start)) as reader:
-            while (record := reader.next(timeout_s)) is not None:
-                if decoder is None:
-                    _print_stored(record, as_json)
-                else:
+            if decoder is None:
+                _print_stored(reader, timeout_s, as_json)
+            else:
+                while (record := reader.next(timeout_s)) is not None:
                     _print_decoded(record, reader.headers(), decoder, as_json)
     except FormatError as error:
         raise FormatError(f"{error}. --raw prints the stored bytes") from None
@@ -71,11 +72,14 @@ def tail(
         raise
 
 
-def _print_stored(record: Record[bytes], as_json: bool) -> None:
+def _print_stored(reader: TopicReader[bytes], timeout_s: float | None, as_json: bool) -> None:
+    """Print the reader's records. The output is flushed before the reader waits, or counts a record as processed."""
     if as_json:
-        print(json.dumps(_record_fields(record)), flush=True)
+        while (record := reader.next(timeout_s)) is not None:
+            print(json.dumps(_record_fields(record)), flush=not reader.has_next)
     else:
-        _print_line(record.value or b"")
+        while values := reader.next_values(timeout_s):
+            _print_line(b"\n".join([value or b"" for value in values]))
 
 
 def _print_decoded(record: Record[bytes], headers: list[tuple[str, bytes | None]], decoder: RecordDecoder, as_json: bool) -> None:
@@ -98,7 +102,9 @@ def _print_line(data: bytes) -> None:
     if sys.stdout.isatty():
         print(escape_controls(data.decode("utf-8", "backslashreplace")), flush=True)
     else:
-        sys.stdout.buffer.write(data + b"\n")
+        rest = memoryview(data + b"\n")
+        while rest:  # With PYTHONUNBUFFERED, a signal can cut a write to a pipe short.
+            rest = rest[sys.stdout.buffer.write(rest) :]
         sys.stdout.buffer.flush()
 
 

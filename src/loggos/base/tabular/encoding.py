@@ -39,10 +39,13 @@ def encoding_of(head: bytes, named: str = "") -> tuple[str, int]:
     return next(marked, (codecs.lookup(named or "utf-8").name, 0))
 
 
-def decode(blocks: Iterable[bytes], source: str, named: str = "", advice: str = SAVE_AS_UTF8) -> Iterator[str]:
+def decode(
+    blocks: Iterable[bytes], source: str, named: str = "", advice: str = SAVE_AS_UTF8, *, up_to_fault: bool = False
+) -> Iterator[str]:
     """Yield the text of each block of a file. Raises EncodingError, which names `source`, the line and the byte.
 
     A zero byte is an error unless the user has named the encoding, since UTF-16 without a mark can be valid UTF-8.
+    With `up_to_fault`, the text that precedes the fault in its block is yielded before the error.
     """
     blocks = iter(blocks)
     head = next(blocks, b"")
@@ -54,7 +57,7 @@ def decode(blocks: Iterable[bytes], source: str, named: str = "", advice: str = 
         try:
             text = decoder.decode(block or b"", final=block is None)
         except UnicodeDecodeError as error:
-            text = error.object[: error.start].decode(encoding, "replace")  # only to count its lines
+            text = error.object[: error.start].decode(encoding, "replace")
             fault = f"the byte 0x{error.object[error.start]:02X}"
         except UnicodeError:  # from the codecs utf-16 and utf-32
             text = ""
@@ -63,6 +66,8 @@ def decode(blocks: Iterable[bytes], source: str, named: str = "", advice: str = 
             text = text.partition("\0")[0]
             fault = "a zero byte, as in binary data or in UTF-16 without a byte-order mark"
         line += text.count("\n") or text.count("\r")
+        if fault and up_to_fault:
+            yield text
         if fault:
             cause = f"not text in {encoding.upper()} (line {line} has {fault})"
             failure = EncodingError(f"{source} is {cause}: {advice}")

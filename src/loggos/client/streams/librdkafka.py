@@ -12,6 +12,7 @@ from loggos.protocols.kafka.client_timeouts import LIBRDKAFKA_TIMEOUTS
 
 try:
     from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaError, KafkaException, Producer, TopicPartition
+    from confluent_kafka import Message as Message
     from confluent_kafka import TopicCollection as TopicCollection
     from confluent_kafka.admin import AdminClient, ConfigResource  # type: ignore[attr-defined]
 except ImportError:

@@ -1,7 +1,8 @@
 """Reads a topic record by record, alone or as a member of a group.
 
 In a group, a record counts as processed when the next one is requested: if the program ends in between, the record is delivered
-again. Offsets are committed every few seconds and on close.
+again. Offsets are committed every few seconds and on close. A member takes one record at a time from librdkafka, because it must
+poll regularly to stay in its group. A reader without a group takes the records that have arrived in batches.
 
 The reader periodically checks the topic's id and partition count. Partitions that are added later, and a topic that is created
 again, are read from their beginning even with `start="latest"`, because all their records are newer than the reader.
@@ -14,6 +15,7 @@ import logging
 import math
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -28,6 +30,7 @@ from loggos.client.streams.librdkafka import (
     Consumer,
     KafkaError,
     KafkaException,
+    Message,
     TopicPartition,
     new_client,
 )
@@ -47,6 +50,8 @@ RECORD_CHECK_S: Final = 0.4
 IDLE_CHECK_S: Final = 2.0
 CHECK_TIMEOUT_S: Final = 2.0
 CHECK_BACKOFF_S: Final = 10.0  # the pause after an id check timed out, so that checks do not delay arriving records
+BATCH_RECORDS_MAX: Final = 1_000  # a batch never waits for records, so librdkafka's queue also bounds its bytes
+FULL_QUEUE_PAUSE_MS: Final = 20  # a fast reader empties the queue long before librdkafka's default of a second ends
 _TIMESTAMP_MS_MAX: Final = 253_402_300_799_999  # the end of the year 9999, where datetime ends
 _TRANSIENT: Final = (
     KafkaError.UNKNOWN_TOPIC_OR_PART,
@@ -99,6 +104,8 @@ class TopicReader[T]:
         self._unfetched: set[int] | None = None  # partitions that have not answered yet; None until they are assigned
         self._end_offsets: dict[int, int] = {}  # by partition: where the consumer last reached the end
         self._has_warned = False  # whether unreachable brokers have been logged
+        self._batch: deque[Any] = deque()  # the messages that the caller gets next
+        self._failure: KafkaException | None = None  # the error that followed them
         self._last: Any = None  # the message that the caller is processing
 
     def next(self, timeout: float | None, is_last_wait: bool = True) -> Record[T] | None:
@@ -107,17 +114,28 @@ class TopicReader[T]:
         `is_last_wait` means that the caller stops reading on None. The wait is then extended while the brokers are known to have
         records that have not been fetched yet.
         """
-        deadline = math.inf if timeout is None else time.monotonic() + timeout
         with self._lock:
-            try:
-                if self._consumer is None and not self._start_consumer(deadline):
-                    return None
-                self._store_last()
-                return self._next(deadline, is_last_wait)
-            except KafkaException as error:
-                user = self._settings.get("sasl.username", "")
-                advice = kafka_advice(error.args[0].name(), "read", user=user, topic=self._topic, group=self._group or "")
-                raise TopicError(f"{self._topic} cannot be read: {error.args[0].str()}{advice}") from None
+            if not self._advance(timeout, is_last_wait):
+                return None
+            message = self._batch.popleft()
+            record = self._record(message)
+            self._last = message
+            return record
+
+    def next_values(self, timeout: float | None) -> list[bytes | None]:
+        """Wait as `next` does, and return the stored values of a batch of records, or an empty list."""
+        with self._lock:
+            if not self._advance(timeout, is_last_wait=True):
+                return []
+            values = list(map(Message.value, self._batch))
+            self._last = self._batch[-1]
+            self._batch.clear()
+            return values
+
+    @property
+    def has_next(self) -> bool:
+        """Whether `next` has a record at hand, and will not wait."""
+        return bool(self._batch)
 
     def interrupt(self) -> None:
         """Make a call of `next` that is blocked in another thread return None. This method does not wait for that."""
@@ -140,19 +158,35 @@ class TopicReader[T]:
         except (UnicodeDecodeError, SystemError):
             return []
 
-    def _next(self, deadline: float, is_last_wait: bool) -> Record[T] | None:
+    def _advance(self, timeout: float | None, is_last_wait: bool) -> bool:
+        """Count the last record as processed, wait for a batch if none is left, and return whether there is one."""
+        if self._batch:
+            return not self._closed.is_set()
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        try:
+            if self._failure is not None:
+                raise self._failure
+            if self._consumer is None and not self._start_consumer(deadline):
+                return False
+            self._store_last()
+            self._batch.extend(self._next_batch(deadline, is_last_wait))
+        except KafkaException as error:
+            user = self._settings.get("sasl.username", "")
+            advice = kafka_advice(error.args[0].name(), "read", user=user, topic=self._topic, group=self._group or "")
+            raise TopicError(f"{self._topic} cannot be read: {error.args[0].str()}{advice}") from None
+        return bool(self._batch)
+
+    def _next_batch(self, deadline: float, is_last_wait: bool) -> list[Any]:
         has_backlog = False
         while not self._closed.is_set():
             left_s = WAIT_S if self._is_awaiting_first_fetch() else deadline - time.monotonic()
             consumer = self._consumer
             message = consumer.poll(WAIT_S if has_backlog else max(min(WAIT_S, left_s), 0.0))
-            is_record = message is not None and self._is_record(message)
+            records = self._batch_from(message) if message is not None and self._is_record(message) else []
             has_timed_out = message is None and left_s <= 0
-            self._check_topic(RECORD_CHECK_S if is_record or has_timed_out else IDLE_CHECK_S)
-            if is_record and consumer is self._consumer:
-                record = self._record(message)
-                self._last = message
-                return record
+            self._check_topic(RECORD_CHECK_S if records or has_timed_out else IDLE_CHECK_S)
+            if records and consumer is self._consumer:
+                return records
             if has_timed_out and not self._is_awaiting_first_fetch():
                 has_backlog = is_last_wait and self._has_backlog()
                 if not has_backlog:
@@ -160,13 +194,27 @@ class TopicReader[T]:
                 if time.monotonic() > deadline + BACKLOG_S:
                     _logger.warning("a read of %s timed out before its last record: the brokers are not responding", self._topic)
                     break
-        return None
+        return []
+
+    def _batch_from(self, first: Any) -> list[Any]:
+        """Return the record `first` and, without a group, those that have arrived after it, up to the first error."""
+        records = [first]
+        if self._group is not None:
+            return records
+        messages = self._consumer.consume(BATCH_RECORDS_MAX - 1, 0)
+        if not self._unfetched and not any(map(Message.error, messages)):
+            return [first, *messages]
+        try:
+            for message in filter(self._is_record, messages):
+                records.append(message)  # those before an error are kept
+        except KafkaException as error:
+            self._failure = error
+        return records
 
     def _has_backlog(self) -> bool:
         """Return whether the consumer's position in some partition is below the last known high watermark. This does no I/O.
 
-        An empty poll does not prove that all records were read: librdkafka pauses fetching for a second whenever its queue is
-        full.
+        An empty poll does not prove that all records were read: librdkafka pauses fetching whenever its queue is full.
         """
         for position in self._consumer.position(self._consumer.assignment()):
             # With an open transaction, the readable records end below the high watermark.
@@ -270,11 +318,13 @@ class TopicReader[T]:
             "auto.offset.reset": "earliest" if self._group is None else self._start,
             "enable.auto.commit": self._group is not None,
             "enable.auto.offset.store": False,
+            "fetch.queue.backoff.ms": FULL_QUEUE_PAUSE_MS,
             "error_cb": self._lookup.errors,
         }
         needed = {"enable.partition.eof": True}  # shows that the first fetch from an empty partition was answered
         self._consumer = new_client(Consumer, self._lookup.servers, {**own, **self._settings, **needed})
         self._state = state
+        self._failure = None
         self._end_offsets.clear()
         self._checked_at = time.monotonic()
         if self._group is not None:

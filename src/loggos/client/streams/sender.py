@@ -18,7 +18,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Mapping
-from functools import partial
+from types import MethodType
 from typing import Any, Final
 
 from loggos.base.errors import LoggosError
@@ -26,7 +26,7 @@ from loggos.base.limits import KAFKA_RECORD_BYTES_MAX
 from loggos.client.streams.delivery import Delivery
 from loggos.client.streams.librdkafka import BATCH_BYTES, KafkaError, KafkaException, Producer, new_client
 from loggos.client.streams.lookup import LookupTimeout, TopicLookup
-from loggos.client.streams.records import NotSent, Sent, TopicError
+from loggos.client.streams.records import NotSent, TopicError
 from loggos.security.denials import kafka_advice
 
 POLL_S: Final = 0.1
@@ -35,6 +35,7 @@ FLUSH_S: Final = 30.0  # how long closing or replacing a producer waits for its 
 GRACE_S: Final = 3.0  # how long replacing a producer waits for records whose topic was deleted
 REQUEST_AGE_MAX_S: Final = 1.0  # a topic's metadata is looked up only if a caller tried to send this recently
 BATCH_OVERHEAD_BYTES: Final = 100  # the headers of a batch with one record, rounded up
+_ANY_PARTITION: Final = -1  # the partitioner chooses
 _DEFAULTS: Final = {
     "acks": "all",
     "enable.idempotence": True,
@@ -121,7 +122,8 @@ class TopicRoute:
         self.delay_reason = ""  # why the lookup of the topic has not finished
         self.is_topic_deleted = False
         self.is_limit_outdated = False
-        self.to_resend: list[tuple[Delivery, bytes | None, bytes | None]] = []  # (delivery, key, value) after a deletion
+        # The records that could not reach a deleted topic.
+        self.to_resend: list[tuple[RouteDelivery, int, bytes | None, bytes | None]] = []  # with index, key and value
 
     @property
     def in_flight(self) -> int:
@@ -136,6 +138,42 @@ class TopicRoute:
     def may_be_too_large(self, size: int) -> bool:
         """Whether the topic is likely to reject a record whose key and value have `size` bytes."""
         return size + BATCH_OVERHEAD_BYTES > (self.max_message_bytes or BATCH_BYTES)
+
+
+class RouteDelivery(Delivery):
+    """The records that one call sends through `route`, whose producer stays the same while any of them is in flight."""
+
+    __slots__ = ("route",)
+
+    def __init__(self, route: TopicRoute) -> None:
+        super().__init__()
+        self.route = route
+
+    def report(self, index: int, error: Any, message: Any) -> None:
+        """Handle librdkafka's delivery report for record number `index`, in the producer's polling thread.
+
+        It counts the outcome, or queues the record to be sent again if its topic was deleted.
+        """
+        route = self.route
+        if error is None:
+            route.reported += 1
+            self.succeed(message)
+            return
+        producer = route.producer
+        assert producer is not None
+        is_gone = error.code() in _TOPIC_GONE and route.topic_id is not None
+        # A purged request that was in flight may have reached the topic's successor, so sending it again could duplicate it.
+        if is_gone or (route.is_topic_deleted and error.code() == KafkaError._PURGE_QUEUE):
+            route.to_resend.append((self, index, message.key(), message.value()))
+            route.is_topic_deleted = True
+            producer.mark_broken(f"the producer was replaced because topic {route.topic} was deleted")
+            route.reported += 1
+            return
+        if error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
+            route.is_limit_outdated = True
+        failure = _failure(route, producer, error, message)
+        route.reported += 1
+        self.fail(index, failure)
 
 
 class RecordSender:
@@ -165,12 +203,13 @@ class RecordSender:
         with self._lock:
             return self._routes.setdefault((topic, route.settings_key), route)
 
-    def offer(self, route: TopicRoute, key: bytes | None, value: bytes | None, began: float) -> Delivery | None:
-        """Queue a Kafka record for the topic of `route` without blocking, and return a `Delivery` that tracks its outcome.
+    def offer(self, delivery: RouteDelivery, key: bytes | None, value: bytes | None, began: float) -> bool:
+        """Queue the next Kafka record of `delivery` without blocking.
 
-        Return None if the topic's producer is still being set up, is being replaced, or has a full queue. The caller must then
+        Return False if the topic's producer is still being set up, is being replaced, or has a full queue. The caller must then
         try again a little later. `began` is the monotonic time of its first try. Raises TopicError if the record is too large.
         """
+        route = delivery.route
         with self._lock:
             if not self._is_accepting:
                 raise TopicError(f"cannot send to {route.topic}: {self.rejection or 'the cluster is closed'}")
@@ -178,9 +217,9 @@ class RecordSender:
                 route.producer = None
             if route.producer is None:
                 self._request_route(route)
-                return None
+                return False
             if route.producer.is_broken:
-                return None
+                return False
             size = len(key or b"") + len(value or b"")
             limit = route.max_message_bytes
             if limit is not None and size > limit and not route.is_compressed:
@@ -188,9 +227,11 @@ class RecordSender:
                     raise _too_large(route, size)
                 route.is_limit_wanted = True
                 self._work.set()
-                return None
-            delivery = Delivery()
-            return delivery if self._produce(route, route.producer, delivery, key, value) else None
+                return False
+            if not self._produce(route.producer, delivery, delivery.offered, key, value):
+                return False
+            delivery.offered += 1
+            return True
 
     def close(self, timeout_s: float = FLUSH_S) -> None:
         """Wait for the records in flight, fail those that remain after `timeout_s`, and stop all threads."""
@@ -227,14 +268,16 @@ class RecordSender:
         self._work.set()
 
     def _produce(
-        self, route: TopicRoute, producer: PolledProducer, delivery: Delivery, key: bytes | None, value: bytes | None
+        self, producer: PolledProducer, delivery: RouteDelivery, index: int, key: bytes | None, value: bytes | None
     ) -> bool:
-        """Pass a record to librdkafka, whose delivery report will complete `delivery`. The caller must hold `self._lock`.
+        """Pass a record to librdkafka, whose delivery report goes to `delivery`. The caller must hold `self._lock`.
 
         Return False if the producer cannot take the record at present, because its queue is full or it must be replaced.
         """
+        route = delivery.route
         try:
-            producer.client.produce(route.topic, value, key, on_delivery=partial(_report, route, producer, delivery))
+            # MethodType binds `index` as functools.partial would, but allocates less for each record in flight.
+            producer.client.produce(route.topic, value, key, _ANY_PARTITION, MethodType(delivery.report, index))
         except BufferError:
             if len(producer.client):
                 return False
@@ -340,8 +383,8 @@ class RecordSender:
             route.delay_reason = ""
             route.is_topic_deleted = False
             route.is_limit_outdated = False
-            self._resend_records(route, producer)
             route.producer = producer
+            self._resend_records(route, producer)
 
     def _producer_for(self, route: TopicRoute) -> PolledProducer:
         lookup = self._lookup(route)
@@ -359,12 +402,12 @@ class RecordSender:
 
     def _resend_records(self, route: TopicRoute, producer: PolledProducer) -> None:
         count = len(route.to_resend)
-        for delivery, key, value in route.to_resend[:count]:
+        for delivery, index, key, value in route.to_resend[:count]:
             try:
-                if not self._produce(route, producer, delivery, key, value):
-                    delivery.fail(TopicError(f"a record for {route.topic} was not written: the topic was deleted"))
+                if not self._produce(producer, delivery, index, key, value):
+                    delivery.fail(index, TopicError(f"a record for {route.topic} was not written: the topic was deleted"))
             except TopicError as error:
-                delivery.fail(error)
+                delivery.fail(index, error)
         del route.to_resend[:count]
 
 
@@ -378,33 +421,9 @@ def _producer_settings(route: TopicRoute) -> dict[str, Any]:
 
 
 def _fail_records_to_resend(route: TopicRoute, error: LoggosError) -> None:
-    for delivery, _, _ in route.to_resend:
-        delivery.fail(error)
+    for delivery, index, _, _ in route.to_resend:
+        delivery.fail(index, error)
     route.to_resend.clear()
-
-
-def _report(route: TopicRoute, producer: PolledProducer, delivery: Delivery, error: Any, message: Any) -> None:
-    """Handle librdkafka's delivery report for one record, in the producer's polling thread.
-
-    It completes `delivery`, or queues the record to be sent again if its topic was deleted.
-    """
-    if error is None:
-        route.reported += 1
-        delivery.succeed(Sent(message.partition(), message.offset()))
-        return
-    is_gone = error.code() in _TOPIC_GONE and route.topic_id is not None
-    # A purged request that was in flight may have reached the topic's successor, so sending it again could duplicate it.
-    if is_gone or (route.is_topic_deleted and error.code() == KafkaError._PURGE_QUEUE):
-        route.to_resend.append((delivery, message.key(), message.value()))
-        route.is_topic_deleted = True
-        producer.mark_broken(f"the producer was replaced because topic {route.topic} was deleted")
-        route.reported += 1
-        return
-    if error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
-        route.is_limit_outdated = True
-    failure = _failure(route, producer, error, message)
-    route.reported += 1
-    delivery.fail(failure)
 
 
 def _beyond_brokers(size: int) -> str:

@@ -6,17 +6,15 @@ import asyncio
 import math
 import threading
 import time
-from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import cached_property
 from typing import Any, Final
 
 from loggos.base.errors import ClientError, LoggosError
-from loggos.client.streams.delivery import Delivery
 from loggos.client.streams.reader import IDLE_CHECK_S, TopicReader
 from loggos.client.streams.records import NotSent, Record, Sent, TopicError
-from loggos.client.streams.sender import FLUSH_S, RecordSender, TopicRoute
+from loggos.client.streams.sender import FLUSH_S, RecordSender, RouteDelivery, TopicRoute
 from loggos.client.timeouts import parse_timeout
 from loggos.client.value_codec import ValueCodec
 from loggos.security.kafka_settings import missing_route
@@ -103,44 +101,6 @@ class BrokerAccess:
             self._sender.close(timeout_s)
 
 
-class _Outcomes:
-    """Tracks which records of one `Topic.send_all` call were acknowledged and which failed first, in the order of sending."""
-
-    def __init__(self) -> None:
-        self.pending: deque[Delivery] = deque()
-        self.acknowledged = 0
-        self.failure: TopicError | None = None
-
-    def add(self, delivery: Delivery) -> None:
-        self.pending.append(delivery)
-
-    def add_failure(self, error: TopicError) -> None:
-        delivery = Delivery()
-        delivery.fail(error)
-        self.add(delivery)
-
-    def next_to_wait_for(self, pending_max: int) -> Delivery | None:
-        """Tally the Kafka records of a `Topic.send_all` call that have been acknowledged or have failed.
-
-        If more than `pending_max` records remain pending, return the oldest for the caller to wait on. Otherwise return None.
-        """
-        while self.pending and self.pending[0].is_done:
-            error = self.pending.popleft().error
-            if error is None:
-                self.acknowledged += 1
-            elif self.failure is None:
-                self.failure = NotSent(str(error)) if isinstance(error, NotSent) else TopicError(str(error))
-                self.failure.index = self.acknowledged
-        return self.pending[0] if len(self.pending) > pending_max else None
-
-    def result(self) -> int:
-        if self.failure is None:
-            return self.acknowledged
-        self.failure.acknowledged = self.acknowledged
-        self.failure.add_note(f"The value at index {self.failure.index} failed; {self.acknowledged} values were acknowledged.")
-        raise self.failure
-
-
 class _BaseTopic[T]:
     """The implementation that `Topic` and `AsyncTopic` share."""
 
@@ -177,12 +137,15 @@ class _BaseTopic[T]:
     def _encode(self, value: T, key: Key | None) -> tuple[bytes | None, bytes | None]:
         return _key_bytes(key), self._codec.encode_unbounded(value)
 
-    def _pending_max(self, key: bytes | None, value: bytes | None) -> int:
-        """Return how many Kafka records `send_all` may leave unacknowledged after it has sent the one with `key` and `value`.
+    def _pending_max(self, delivery: RouteDelivery, key: bytes | None, value: bytes | None) -> int | None:
+        """Return how many records may be unacknowledged when `send_all` sends the next one, or None if it need not wait.
 
         That is 0 if the record is probably too large for the topic, so that no later record is written if this one is rejected.
+        A full window drains by half, because waking for each acknowledgement would cost more than the record.
         """
-        return 0 if self._route.may_be_too_large(len(key or b"") + len(value or b"")) else TOPIC_IN_FLIGHT_MAX
+        if delivery.route.may_be_too_large(len(key or b"") + len(value or b"")):
+            return 0
+        return TOPIC_IN_FLIGHT_MAX // 2 if delivery.offered - delivery.acknowledged >= TOPIC_IN_FLIGHT_MAX else None
 
     def _check_waiting(self, began: float, timeout_s: float | None) -> None:
         """Raise NotSent if a record has waited `timeout_s` seconds, since `began`, for a place in the Kafka producer's queue.
@@ -252,21 +215,21 @@ class Topic[T](_BaseTopic[T]):
         `key` is a function that returns a value's key. At the first failure the call stops, waits for the records in flight, and
         raises a `TopicError` whose `index` is the position of the failed value.
         """
-        outcomes = _Outcomes()
+        delivery = RouteDelivery(self._route)
         for value in values:
-            record = self._encode(value, None if key is None else key(value))
+            raw_key, data = self._encode(value, None if key is None else key(value))
             try:
-                outcomes.add(self._enqueue(*record, None))
+                self._enqueue(delivery, raw_key, data, None)
             except TopicError as error:
-                outcomes.add_failure(error)
+                delivery.refuse(error)
                 break
-            while oldest := outcomes.next_to_wait_for(self._pending_max(*record)):
-                oldest.finished().result()
-            if outcomes.failure is not None:
+            pending_max = self._pending_max(delivery, raw_key, data)
+            if pending_max is not None:
+                delivery.finished(pending_max).result()
+            if delivery.error is not None:
                 break
-        while oldest := outcomes.next_to_wait_for(0):
-            oldest.finished().result()
-        return outcomes.result()
+        delivery.finished().result()
+        return delivery.count()
 
     def read(
         self, group: str | None = None, *, start: str = "earliest", timeout: float | None = None
@@ -293,17 +256,17 @@ class Topic[T](_BaseTopic[T]):
 
     def _send(self, key: bytes | None, value: bytes | None, timeout_s: float | None) -> Sent:
         began = time.monotonic()
-        delivery = self._enqueue(key, value, timeout_s)
+        delivery = RouteDelivery(self._route)
+        self._enqueue(delivery, key, value, timeout_s)
         if not wait([delivery.finished()], None if timeout_s is None else max(began + timeout_s - time.monotonic(), 0.0)).done:
             raise self._timed_out(timeout_s)
-        return delivery.result()
+        return delivery.position()
 
-    def _enqueue(self, key: bytes | None, value: bytes | None, timeout_s: float | None) -> Delivery:
+    def _enqueue(self, delivery: RouteDelivery, key: bytes | None, value: bytes | None, timeout_s: float | None) -> None:
         began = time.monotonic()
-        while (delivery := self._sender.offer(self._route, key, value, began)) is None:
+        while not self._sender.offer(delivery, key, value, began):
             self._check_waiting(began, timeout_s)
             time.sleep(RETRY_S)
-        return delivery
 
 
 async def _next_record[T](reader: TopicReader[T], thread: ThreadPoolExecutor, timeout_s: float | None) -> Record[T] | None:
@@ -337,23 +300,25 @@ class AsyncTopic[T](_BaseTopic[T]):
 
     async def send_all(self, values: Iterable[T], *, key: Callable[[T], Key] | None = None) -> int:
         """Send `values` in batches and return their number. The arguments and exceptions are those of `Topic.send_all`."""
-        outcomes = _Outcomes()
+        delivery = RouteDelivery(self._route)
         yielded_at = time.monotonic()
         for value in values:
-            record = self._encode(value, None if key is None else key(value))
+            raw_key, data = self._encode(value, None if key is None else key(value))
             try:
-                outcomes.add(await self._enqueue(*record))
+                await self._enqueue(delivery, raw_key, data)
             except TopicError as error:
-                outcomes.add_failure(error)
+                delivery.refuse(error)
                 break
-            await self._collect(outcomes, self._pending_max(*record))
-            if outcomes.failure is not None:
+            pending_max = self._pending_max(delivery, raw_key, data)
+            if pending_max is not None:
+                await asyncio.wrap_future(delivery.finished(pending_max))
+            if delivery.error is not None:
                 break
             if time.monotonic() - yielded_at > TURN_S:
                 await asyncio.sleep(0)
                 yielded_at = time.monotonic()
-        await self._collect(outcomes, 0)
-        return outcomes.result()
+        await asyncio.wrap_future(delivery.finished())
+        return delivery.count()
 
     async def read(
         self,
@@ -379,21 +344,16 @@ class AsyncTopic[T](_BaseTopic[T]):
     async def _send(self, key: bytes | None, value: bytes | None, timeout_s: float | None) -> Sent:
         try:
             async with asyncio.timeout(timeout_s):
-                delivery = await self._enqueue(key, value)
+                delivery = RouteDelivery(self._route)
+                await self._enqueue(delivery, key, value)
                 await asyncio.wrap_future(delivery.finished())
-                return delivery.result()
+                return delivery.position()
         except TimeoutError:
             raise self._timed_out(timeout_s) from None
 
-    async def _enqueue(self, key: bytes | None, value: bytes | None) -> Delivery:
+    async def _enqueue(self, delivery: RouteDelivery, key: bytes | None, value: bytes | None) -> None:
         began = time.monotonic()
         async with self._route.order_lock:
-            while (delivery := self._sender.offer(self._route, key, value, began)) is None:
+            while not self._sender.offer(delivery, key, value, began):
                 self._check_waiting(began, None)
                 await asyncio.sleep(RETRY_S)
-            return delivery
-
-    @staticmethod
-    async def _collect(outcomes: _Outcomes, pending_max: int) -> None:
-        while oldest := outcomes.next_to_wait_for(pending_max):
-            await asyncio.wrap_future(oldest.finished())

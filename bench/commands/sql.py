@@ -1,0 +1,66 @@
+"""Measures `loggos sql` over a local file of JSON lines and one of CSV against DuckDB alone, and compares their answers."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections import defaultdict
+from pathlib import Path
+from typing import Final
+
+import duckdb
+
+from bench.commands.comparison import LOGGOS, add_table, timed
+from loggos import __version__
+from loggos.bench import report, rounds, workspace
+
+FLOOR: Final = 1.5
+GOAL: Final = 1.1
+FILES: Final = {"JSON lines": ("orders.jsonl", 103), "CSV": ("orders.csv", 46)}  # with the approximate bytes of a row
+ORDERS: Final = """
+SELECT range AS id, 'c' || hash(range) % 10000 AS customer, ['books', 'games', 'garden'][range % 3 + 1] AS department,
+    (hash(range + 1) % 100000)::BIGINT AS cents, TIMESTAMP '2026-01-01' + to_seconds(range) AS ordered_at
+FROM range({rows})
+"""
+QUERY: Final = "SELECT department, sum(cents) AS cents FROM '{path}' GROUP BY ALL ORDER BY ALL"
+DUCKDB: Final = "import duckdb, json, sys; print(json.dumps(duckdb.sql(sys.argv[1]).fetchall()))"
+
+
+def _measure(path: Path, repeats: int, result: report.BenchReport) -> dict[str, list[float]]:
+    query = QUERY.format(path=path)
+    commands = {"Loggos": [*LOGGOS, "sql", "--json", query], "DuckDB": [sys.executable, "-c", DUCKDB, query]}
+    seconds = defaultdict(list)
+    for tool in rounds.in_turns(list(commands), repeats):
+        seconds[tool].append(timed(commands[tool], path.with_name(tool)))
+    ours = [list(row.values()) for row in json.loads(path.with_name("Loggos").read_text())]
+    if ours != json.loads(path.with_name("DuckDB").read_text()):
+        result.problems.append(f"the answers for {path.name} differ")
+    return seconds
+
+
+def main() -> int:
+    """Run the command, and return its exit code."""
+    formatter = argparse.ArgumentDefaultsHelpFormatter
+    parser = argparse.ArgumentParser(prog="python -m bench.commands.sql", description=__doc__, formatter_class=formatter)
+    parser.add_argument("--megabytes", type=int, default=100, help="the approximate size of each file")
+    parser.add_argument("--repeats", type=int, default=rounds.ROUNDS, help="measured rounds")
+    parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
+    given = parser.parse_args()
+    if given.repeats < 1 or given.megabytes < 1:
+        parser.error("--repeats and --megabytes must be at least 1")
+    result = report.BenchReport(f"Commands: a sum by group over a local file of {given.megabytes:,} MB")
+    with workspace.directory(None, result) as home:
+        result.facts["systems"] = f"Loggos {__version__}; DuckDB {duckdb.__version__}, from Python"
+        result.facts["method"] = f"five columns, of which the query reads two; medians of {given.repeats} alternating rounds"
+        seconds = {}
+        for kind, (name, row_bytes) in FILES.items():
+            path = home / name
+            duckdb.execute(f"COPY ({ORDERS.format(rows=given.megabytes * 10**6 // row_bytes)}) TO '{path}'")
+            seconds[f"{kind}, {path.stat().st_size / 10**6:.0f} MB"] = _measure(path, given.repeats, result)
+    add_table(result, "DuckDB", seconds, FLOOR, GOAL)
+    return report.conclude(result, given.record, parser.prog)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
