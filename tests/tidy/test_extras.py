@@ -12,6 +12,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from loggos.base.extras import EXTRAS
+from loggos.databases.postgres.environment import REQUIREMENTS
 from tests.tidy import rules
 from tests.tidy.test_tidy import ROOT, files_in, report, source_modules
 
@@ -114,6 +115,9 @@ def test_an_extra_installs_the_modules_for_which_it_is_named(extra):
 def test_every_imported_library_is_a_dependency_or_in_an_extra():
     known = {"loggos", *sys.stdlib_module_names, *provided_by(PROJECT["dependencies"]), *OPTIONAL, *UNDECLARED}
     imported = {(module, name.partition(".")[0]) for module in modules() for name in all_imports(module)}
+    # A copy runs in the environment of databases, whose lock declares its driver.
+    assert "\npsycopg2-binary==" in REQUIREMENTS.read_text("utf-8")
+    imported.remove(("loggos.databases.postgres.copying.connection", "psycopg2"))
     report(f"{module}: {name} is not in EXTRAS" for module, name in sorted(imported) if name not in known)
 
 
