@@ -6,34 +6,32 @@ compares the content of every file, so it is also set against `rclone sync --che
 
 from __future__ import annotations
 
-import argparse
 import filecmp
 import os
 import random
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
-import time
 from collections import defaultdict
+from functools import partial
 from pathlib import Path
-from statistics import median
 from typing import Final, NamedTuple
 
+from bench.commands.comparison import LOGGOS, NOWHERE, add_table, start, timed
 from loggos import __version__
 from loggos.bench import host_probe, report, rounds, workspace
-from loggos.testing import start_cluster
+from loggos.testing import Cluster, start_cluster
 
 FLOOR: Final = 1.25
 GOAL: Final = 0.5
 FOLDERS: Final = 8
 SHAPES: Final = {"small": (2_000, 4 << 10), "large": (3, 64 << 20)}  # the number of files, and the bytes of each
-LOGGOS: Final = (sys.executable, "-m", "loggos")
+Seconds = dict[str, dict[str, list[float]]]  # of each round, by task and tool
 
 
 class Task(NamedTuple):
-    """One job, as the arguments of both programs. Each has its own directory `there` in the cluster, and `back` on the disk."""
+    """One job, as the arguments of both programs. The files go from `here` to `there` in the cluster, and then `back`."""
 
     title: str
     loggos: str
@@ -50,29 +48,16 @@ TASKS: Final = (  # Each builds on the earlier ones.
 )
 
 
-class Programs:
-    """Runs Loggos's commands and rclone against one cluster."""
-
-    def __init__(self, hosts: str, profile: str, home: Path) -> None:
-        self._home = home
-        self._environment = {**os.environ, "LOGGOS_CLUSTER": hosts, "LOGGOS_PROFILE": profile, "RCLONE_CONFIG": os.devnull}
-        self._environment.pop("AWS_CA_BUNDLE", None)  # rclone 1.60 does not start with it
-        for word in shlex.split(self.run(*LOGGOS, "client-config", "rclone"), comments=True):
-            name, _, value = word.partition("=")
-            if name.startswith("RCLONE_"):
-                self._environment[name] = value
-
-    def run(self, *words: str) -> str:
-        """Run a program, and return its output. Raises CalledProcessError."""
-        return subprocess.check_output(words, env=self._environment, cwd=self._home, text=True)
-
-    def time_s(self, program: str, task: Task, here: str) -> float:
-        """Run a task with "loggos" or "rclone" on the local directory `here`, and return its time."""
-        start, line = ((*LOGGOS, "fs"), task.loggos) if program == "loggos" else (("rclone",), task.rclone)
-        os.sync()
-        began_s = time.monotonic()
-        self.run(*start, *line.format(here=here, there=f"by-{program}", back=f"back/{program}").split())
-        return time.monotonic() - began_s
+def _environment(cluster: Cluster) -> dict[str, str]:
+    """Return the variables with which both programs reach the cluster."""
+    environment = {**os.environ, "LOGGOS_CLUSTER": cluster.hosts, "LOGGOS_PROFILE": cluster.profile, "RCLONE_CONFIG": os.devnull}
+    environment.pop("AWS_CA_BUNDLE", None)  # rclone 1.60 does not start with it
+    printed = subprocess.check_output([*LOGGOS, "client-config", "rclone"], env=environment, text=True)
+    for word in shlex.split(printed, comments=True):
+        name, _, value = word.partition("=")
+        if name.startswith("RCLONE_"):
+            environment[name] = value
+    return environment
 
 
 def _write_files(directory: Path, count: int, size: int) -> list[str]:
@@ -83,51 +68,50 @@ def _write_files(directory: Path, count: int, size: int) -> list[str]:
     return names
 
 
-def _measure(programs: Programs, home: Path, shape: str, share: float, repeats: int, result: report.BenchReport) -> None:
-    full_count, size = SHAPES[shape]
-    names = _write_files(home / shape, max(round(full_count * share), 1), size)
-    title = f"{len(names):,} files of {size >> 10:,} KiB"
-    times_s = defaultdict[tuple[str, str], list[float]](list)
-    for program in rounds.in_turns(["loggos", "rclone"], repeats):
-        programs.run(*LOGGOS, "fs", "mkdir", f"/by-{program}")
+def _measure(environment: dict[str, str], here: Path, names: list[str], repeats: int, result: report.BenchReport) -> Seconds:
+    """Run all tasks on the files `names` in the directory `here`, and check the files that come back."""
+    run = partial(timed, output=NOWHERE, environment=environment)
+    seconds: Seconds = {task.title: defaultdict(list) for task in TASKS}
+    back = here.with_name("back")
+    for tool in rounds.in_turns(["Loggos", "rclone"], repeats):
+        there = f"by-{tool.lower()}"
+        run([*LOGGOS, "fs", "mkdir", f"/{there}"])
         for task in TASKS:
-            times_s[task.title, program].append(programs.time_s(program, task, shape))
+            program, line = ((*LOGGOS, "fs"), task.loggos) if tool == "Loggos" else (("rclone",), task.rclone)
+            words = [word.format(here=here, there=there, back=back) for word in line.split()]
+            os.sync()
+            seconds[task.title][tool].append(run([*program, *words]))
         for copy in ("got", "mirror"):
-            same, _, _ = filecmp.cmpfiles(home / shape, home / "back" / program / copy, names, shallow=False)
+            same, _, _ = filecmp.cmpfiles(here, back / copy, names, shallow=False)
             if same != names:
-                result.problems.append(f"{title}: {len(names) - len(same):,} came back wrong from {program}")
-        shutil.rmtree(home / "back")
-        programs.run(*LOGGOS, "fs", "rm", "-r", "-skipTrash", f"/by-{program}")
-    rows: list[tuple[str, ...]] = []
-    for task in TASKS:
-        ours, theirs = times_s[task.title, "loggos"], times_s[task.title, "rclone"]
-        rows.append((task.title, f"{median(ours):.2f} s", f"{median(theirs):.2f} s", rounds.ratio(ours, theirs)))
-        if median(ours) > FLOOR * median(theirs):
-            result.problems.append(f"{title}: {task.title} misses its floor of {FLOOR:g}× of rclone's time")
-    result.tables.append(report.Table(title, ("task", "Loggos", "rclone", f"ratio (floor {FLOOR:g}, goal {GOAL:g})"), rows))
+                result.problems.append(f"{len(names) - len(same):,} {here.name} files came back wrong from {tool}")
+        shutil.rmtree(back)
+        run([*LOGGOS, "fs", "rm", "-r", "-skipTrash", f"/{there}"])
+    return seconds
 
 
 def main() -> int:
     """Run the command, and return its exit code."""
-    formatter = argparse.ArgumentDefaultsHelpFormatter
-    parser = argparse.ArgumentParser(prog="python -m bench.commands.files", description=__doc__, formatter_class=formatter)
+    parser = start("files", __doc__)
     parser.add_argument("--only", choices=SHAPES, help="measure only the small or the large files")
     parser.add_argument("--share", type=float, default=1, help="multiplies the number of files")
-    parser.add_argument("--repeats", type=int, default=rounds.ROUNDS, help="measured rounds")
-    parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     given = parser.parse_args()
-    if given.repeats < 1 or given.share <= 0:
-        parser.error("--repeats must be at least 1, and --share above 0")
+    if given.share <= 0:
+        parser.error("--share must be above 0")
     if shutil.which("rclone") is None:
         parser.error("rclone is not on the PATH: install it")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the cluster is stopped
     result = report.BenchReport("Commands: fs put, get and mirror against rclone")
     with workspace.directory(None, result) as home, start_cluster(3, files=True, secure=True) as cluster:
-        programs = Programs(",".join(node["zookeeper"] for node in cluster.nodes), cluster.profile, home)
+        environment = _environment(cluster)
         result.facts["systems"] = f"Loggos {__version__}, three secured nodes; {host_probe.first_line('rclone', 'version')}"
         result.facts["method"] = f"default settings; medians of {given.repeats} alternating rounds, and their range"
+        seconds: Seconds = {}
         for shape in [given.only] if given.only else SHAPES:
-            _measure(programs, home, shape, given.share, given.repeats, result)
+            count, size = SHAPES[shape]
+            names = _write_files(home / shape, max(round(count * given.share), 1), size)
+            for title, by_tool in _measure(environment, home / shape, names, given.repeats, result).items():
+                seconds[f"{len(names):,} × {size >> 10:,} KiB: {title}"] = by_tool
+    add_table(result, "rclone", seconds, FLOOR, GOAL)
     return report.conclude(result, given.record, parser.prog)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import json
 import sys
 from collections import defaultdict
@@ -11,7 +10,7 @@ from typing import Final
 
 import duckdb
 
-from bench.commands.comparison import LOGGOS, add_table, timed
+from bench.commands.comparison import LOGGOS, add_table, positive, start, timed
 from loggos import __version__
 from loggos.bench import report, rounds, workspace
 
@@ -41,14 +40,9 @@ def _measure(path: Path, repeats: int, result: report.BenchReport) -> dict[str, 
 
 def main() -> int:
     """Run the command, and return its exit code."""
-    formatter = argparse.ArgumentDefaultsHelpFormatter
-    parser = argparse.ArgumentParser(prog="python -m bench.commands.sql", description=__doc__, formatter_class=formatter)
-    parser.add_argument("--megabytes", type=int, default=100, help="the approximate size of each file")
-    parser.add_argument("--repeats", type=int, default=rounds.ROUNDS, help="measured rounds")
-    parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
+    parser = start("sql", __doc__)
+    parser.add_argument("--megabytes", type=positive, default=100, help="the approximate size of each file")
     given = parser.parse_args()
-    if given.repeats < 1 or given.megabytes < 1:
-        parser.error("--repeats and --megabytes must be at least 1")
     result = report.BenchReport(f"Commands: a sum by group over a local file of {given.megabytes:,} MB")
     with workspace.directory(None, result) as home:
         result.facts["systems"] = f"Loggos {__version__}; DuckDB {duckdb.__version__}, from Python"

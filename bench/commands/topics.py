@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import argparse
 import filecmp
 import json
 import random
 import shutil
-import signal
 import sys
 from collections import defaultdict
 from pathlib import Path
 from typing import Final
 
-from bench.commands.comparison import LOGGOS, add_table, timed
+from bench.commands.comparison import LOGGOS, add_table, positive, start, timed
 from loggos import __version__
 from loggos.bench import report, rounds, workspace
 from loggos.client import kafka_admin
@@ -69,17 +67,11 @@ def _measure(cluster: Cluster, home: Path, repeats: int, result: report.BenchRep
 
 def main() -> int:
     """Run the command, and return its exit code."""
-    formatter = argparse.ArgumentDefaultsHelpFormatter
-    parser = argparse.ArgumentParser(prog="python -m bench.commands.topics", description=__doc__, formatter_class=formatter)
-    parser.add_argument("--lines", type=int, default=500_000, help="of about 100 bytes, in each round")
-    parser.add_argument("--repeats", type=int, default=rounds.ROUNDS, help="measured rounds")
-    parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
+    parser = start("topics", __doc__)
+    parser.add_argument("--lines", type=positive, default=500_000, help="of about 100 bytes, in each round")
     given = parser.parse_args()
-    if given.repeats < 1 or given.lines < 1:
-        parser.error("--repeats and --lines must be at least 1")
     if not shutil.which("kcat"):
         parser.error("kcat is not on the PATH: install it")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the cluster is stopped
     result = report.BenchReport(f"Commands: sending and reading {given.lines:,} lines")
     with workspace.directory(None, result) as home, start_cluster(3, kafka=True, secure=True) as cluster:
         result.facts["systems"] = f"Loggos {__version__}, three secured test nodes, which do not sync; an idempotent kcat"
