@@ -18,6 +18,8 @@ pytestmark = pytest.mark.slow
 class Service(Run):
     """One replica, without visitors."""
 
+    DRAIN_TIMEOUT = "1s"
+
     def play(self, script):
         self._script = script
         assert self.execute().violations == [], "\n".join(self.story)
@@ -31,7 +33,7 @@ class Service(Run):
     async def deploy(self, version, keys, program=SERVE):
         """Apply a revision, and return its process once that is ready."""
         common = f'command = ["{program}", "{version}"], memory = "16MiB", route = "a.test", ready = "/health"'
-        text = f'service.web = {{ {common}, drain_timeout = "1s", stop_timeout = "1s", {keys} }}'
+        text = f'service.web = {{ {common}, drain_timeout = "{self.DRAIN_TIMEOUT}", stop_timeout = "1s", {keys} }}'
         await self.user.propose(Apply(parse_fleet_file(text, Path("fleet.toml")).specs))
 
         def ready():

@@ -29,6 +29,7 @@ from loggos.fleet.choices.listings import page_listings
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.managed.registry import built_in
 from loggos.fleet.rules.buckets import bucket_listings
+from loggos.fleet.rules.overlap import held_back
 from loggos.fleet.rules.route_owners import claims, site_of, site_owners
 from loggos.fleet.specs.bounds import WORKLOADS_MAX
 from loggos.fleet.specs.route_options import redirect_target
@@ -277,6 +278,7 @@ class Endpoints:
         replicas = []
         revisions = serving_revisions(machine, workload)
         keys = asset_keys(machine, workload, self._context.env.clock.wall_ms())
+        held = held_back(machine, workload.name)
         for task in machine.open_tasks_of(workload.name):
             node = machine.nodes.get(task.node)
             if task.state not in _LISTED or not task.port or node is None:
@@ -288,10 +290,9 @@ class Endpoints:
             revision = revisions.get(task.revision, 0)
             key = keys.get(task.revision, "")
             is_silent = not node.sees_tasks
-            replicas.append(
-                Replica(address, task.id, task.is_published, is_silent, is_draining, zone, revision, key, node.is_gone)
-            )
-            if task.is_published:  # an earlier revision keeps its routes for as long as it serves
+            is_published = task.is_published and task.id not in held
+            replicas.append(Replica(address, task.id, is_published, is_silent, is_draining, zone, revision, key, node.is_gone))
+            if is_published:  # an earlier revision keeps its routes for as long as it serves
                 routes.update(dict.fromkeys(machine.spec_of(task).routes))
         proxy = machine.workloads.get(PROXY)
         defaults = machine.spec_of(proxy) if proxy is not None else spec

@@ -26,6 +26,7 @@ from loggos.fleet.agent.health import HealthCheck
 from loggos.fleet.agent.launch import LaunchError, LaunchStep, first_launch
 from loggos.fleet.agent.leases import TaskLeases
 from loggos.fleet.agent.monitor import RETRY_S, NodeMonitor
+from loggos.fleet.agent.overlap import allow_overlap
 from loggos.fleet.agent.probes import Probe, checks_of
 from loggos.fleet.agent.reports import DETAIL_CHARACTERS_MAX, ReportBudget, recorded_problem, recorded_report, report_of
 from loggos.fleet.agent.starvation import ReadTaskStarvation, StarvationWatch
@@ -301,6 +302,8 @@ class Reconciler:
                 loops.append(health.follow_primary(checks.primary))
             if task.is_on_trial:
                 loops.append(keep_trying(self.agent, self._probe, task.id, health))
+            if not task.run:
+                loops.append(allow_overlap(self.agent, task.id))
             tracked.checking = [self.agent.env.spawner.spawn(loop, f"health-{task.id}") for loop in loops]
 
     def _cancel_needless_launch(self, task: Task | None, tracked: _Tracked) -> None:

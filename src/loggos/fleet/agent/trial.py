@@ -3,6 +3,8 @@
 Each second, the replica is compared with the old ones in two ways: by its users' requests, as all nodes' proxies count them, and
 by its front page, which needs no users. Nothing is stored, so an agent that restarts begins the trial again.
 A trial runs on the replica's clock, which leaves out the time for which it is starved of CPU.
+
+A replica that is held back (fleet/rules/overlap.py) gets no requests until another has passed. Its own are compared after that.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
+from math import inf
 from typing import Final
 
 from loggos.base.addresses import join_address
@@ -21,6 +24,7 @@ from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.agent.patience import PATIENCE_S_MIN
 from loggos.fleet.agent.probes import Check, Probe, checks_of
 from loggos.fleet.agent.tally import Tally, reports_of
+from loggos.fleet.rules.overlap import has_passed, held_back
 from loggos.fleet.rules.trials import (
     FINAL_MIN,
     can_fail_release,
@@ -37,6 +41,7 @@ from loggos.fleet.state.table_rows import RolloutState, Task
 
 FRONT_PAGE: Final = "front_page"  # the request between agents for `front_page_problem`
 ROUND_S: Final = 1.0
+FOLLOWING_S: Final = 2.0  # for which a replica that was held back serves, after the verdict on another
 EXTENSION_S: Final = 20.0  # of a doubtful trial; longer than HUNG_MS
 PAGE_FAILURES_MIN: Final = 3  # in a row, over at least PAGE_FAILING_S
 PAGE_FAILING_S: Final = 4.0
@@ -95,8 +100,10 @@ class Trial:
         others = (each for each in machine.open_tasks_of(task.workload) if each.revision != task.revision)
         self._old = [each for each in others if each.is_active and each.port and not each.is_on_trial and not each.is_orphaned]
         old_count = max((machine.spec_of(each).count for each in self._old), default=0)
-        growth = max(self._spec.count / old_count, 1.0) if old_count else 1.0  # more replicas may each be smaller
-        self._tally = Tally(self._address(task), [self._address(each) for each in self._old], growth)
+        self._growth = max(self._spec.count / old_count, 1.0) if old_count else 1.0  # more replicas may each be smaller
+        self._tally = self._fresh_tally()
+        self._serves_since_s = -inf  # which is inf while it is held back
+        self._had_visitors = False  # whether the old replicas had any meanwhile
         may_revert = workload.rollout is RolloutState.ROLLING and workload.stable not in (0, task.revision)
         may_revert |= can_fail_release(machine, task)  # which may have added or renamed the service
         self._is_compared = may_revert and (bool(self._old) or is_strict(self._spec))
@@ -124,7 +131,6 @@ class Trial:
     async def run(self) -> str:
         """Return how the replica has failed, as the end of a sentence about it, or "" once it has passed."""
         needed_s = healthy_ms(self._spec) / 1000
-        tally = self._tally
         steady_since_s = self._now_s()
         deadline_s = steady_since_s + needed_s + self._spec.timing.start_ms / 1000
         lapses = self._health.lapses
@@ -135,7 +141,9 @@ class Trial:
                 steady_since_s = self._now_s()
                 if steady_since_s >= deadline_s:
                     return f"did not stay ready for {needed_s:g} s: {self._health.last_problem}"
-            left_s = steady_since_s + needed_s - self._now_s()
+            self._follow_hold()
+            tally = self._tally
+            left_s = max(steady_since_s + needed_s, self._serves_since_s + self._serving_s(needed_s)) - self._now_s()
             is_final = left_s <= -EXTENSION_S
             if failure := self._memory_failure() or await self._traffic_failure(is_final) or await self._page_failure():
                 return failure
@@ -144,7 +152,7 @@ class Trial:
             may_hang = not self._health.is_ready or self._health.is_silent_since(steady_since_s + needed_s)
             if is_over and not may_hang:
                 return ""
-            await asyncio.sleep(left_s if 0 < left_s < ROUND_S else ROUND_S)
+            await self._pause(left_s if 0 < left_s < ROUND_S else ROUND_S)
 
     async def recovers_from_flood(self) -> bool:
         """Return whether the replica may have failed only because it began with a backlog, and has then worked that off.
@@ -160,6 +168,37 @@ class Trial:
                 check = replace(self._front_page, expects="response", timeout_s=PATIENCE_S_MIN)
                 return not await self._probe.failure(self._task.port, check)
         return False
+
+    def _is_held_back(self) -> bool:
+        return self._task.id in held_back(self._context.machine, self._task.workload)
+
+    def _follow_hold(self) -> None:
+        """Note when the replica begins to get requests. Its samples begin then, so that both cover the same time."""
+        if self._is_held_back():
+            self._serves_since_s = inf
+        elif self._serves_since_s == inf:
+            self._serves_since_s = self._now_s()
+            self._had_visitors = self._tally.old.total > 0 or self._tally.old.has_work
+            self._tally = self._fresh_tally()
+
+    def _serving_s(self, needed_s: float) -> float:
+        """Return for how long a replica that was held back must serve. It may have taken the place of the first one."""
+        if not has_passed(self._context.machine, self._task):
+            return needed_s
+        return min(FOLLOWING_S, needed_s) if self._had_visitors else 0.0
+
+    async def _pause(self, seconds: float) -> None:
+        """Wait for the next round, which begins at once when the replica stops being held back."""
+        if self._serves_since_s < inf:
+            await asyncio.sleep(seconds)
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while self._is_held_back():
+                    await self._context.changed(seconds)
+
+    def _fresh_tally(self) -> Tally:
+        return Tally(self._address(self._task), [self._address(each) for each in self._old], self._growth)
 
     def _memory_failure(self) -> str:
         """A server replaces a worker that was killed, so the replica itself does not restart."""

@@ -1,6 +1,7 @@
 """Creates and ends the replicas of a service. replicas.py has their states, and rollouts.py decides when a rollout is over.
 
-Old replicas are replaced `surge` at a time: the successors start first, and an old one ends once enough others count (F3, F8).
+Successors start first, and an old replica ends once enough others count (F3, F8). They start `surge` at a time, or without that
+key as rules/overlap.py says.
 
 A node that is shutting down or in maintenance cannot wait for that. Its replicas get their successors all at once, and end
 without one if none is on its way, or at a deadline.
@@ -24,6 +25,7 @@ from loggos.fleet.controller.rollouts import RolloutPlanner
 from loggos.fleet.controller.step import Step
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.rules.constraints import admits
+from loggos.fleet.rules.overlap import of_rollout
 from loggos.fleet.rules.room import Room
 from loggos.fleet.rules.serving_nodes import serving_nodes
 from loggos.fleet.state.controller_commands import NewTask
@@ -100,7 +102,7 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
         return min(targets, key=lambda node: (last_tasks.get(node, 0), node), default=0)
 
     def plan_replicas(self, step: Step, replicas: Replicas) -> None:
-        """Keep the wanted number of replicas, with `surge` more while old ones are being replaced."""
+        """Keep the wanted number of replicas, with some more while old ones are being replaced."""
         wanted = step.workload.replicas
         # Both replicas of a move are good, so `scale_down` would see a surplus, and end the successor before it is ready.
         has_surplus = len(replicas.good) + len(replicas.old) > wanted
@@ -123,6 +125,8 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
         waiting = replicas.having(State.WAITING)
         if missing > 0:
             self.create_replicas(step, replicas, missing)
+        elif not ending and not waiting and (overlapping := self.overlapping_count(step, replicas)):
+            self.create_replicas(step, replicas, overlapping)
         elif ending or not replicas.old or not replicas.is_settled:
             # One batch at a time. Otherwise a broken revision would start everywhere before its first verdict, and
             # `make_room` would end a second replica for room that a leaving one is about to free.
@@ -274,6 +278,19 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
         """Return how many old replicas may end, because enough others count."""
         # Only SERVING counts. If an open port were enough, a broken revision would replace a working one before its trial ends.
         return max(len(replicas.having(State.SERVING)) + len(replicas.old) - step.workload.replicas, 0)
+
+    def overlapping_count(self, step: Step, replicas: Replicas) -> int:
+        """Return how many successors may start beside those that are not settled yet."""
+        wanted = step.workload.replicas
+        placed = of_rollout(step.machine, step.workload)
+        overlap = max((task.overlap for task in placed), default=0)
+        # Requests can be kept from a replica until the first verdict, but a worker takes its jobs as soon as it runs.
+        can_hold_back = bool(step.spec.routes) and any(task.is_on_trial for task in placed)
+        is_proven = any(replicas.states[task.id] is State.SERVING for task in placed)
+        if not any(map(replicas.is_outdated, replicas.old)) or not (can_hold_back or is_proven):
+            return 0
+        count = min(wanted + overlap - len(step.tasks), wanted - len(replicas.good)) if overlap else 0
+        return Room(step.machine).take_up_to(count, step.spec, step.open_nodes(step.spec))
 
     def scale_down(self, step: Step, good: Sequence[Task]) -> None:
         """Stop the replicas beyond the wanted number: first those that serve nobody, then those that share a node."""

@@ -140,11 +140,11 @@ def _parse_disposable(value: object) -> str:
 
 def _read_surge(section: Section, spec: WorkloadSpec) -> int:
     """Read how many replicas a rollout replaces at a time."""
-    surge = section.get("surge", integer(1, COUNT_MAX), 1)
+    surge = section.get("surge", integer(1, COUNT_MAX), 0)
     for other, is_set in {"singleton": spec.is_exclusive, "every_node": spec.is_on_every_node, "volumes": spec.volumes}.items():
         if surge > 1 and is_set:
             raise section.error("surge", f"a service with {other} is updated one replica at a time: remove this key")
-    return surge if surge > 1 else 0  # 0 stands for the default of 1
+    return surge
 
 
 def _read_image_port(section: Section, _: WorkloadSpec) -> int:
@@ -307,7 +307,7 @@ SERVICE_KEYS: Final = key_table(
     # A stored 0 means the default, so a written 0 is stored as NO_TRIAL_MS (1 ms).
     Key("healthy_after", "timing.healthy_ms", lambda value: max(parse_duration(value), NO_TRIAL_MS), shown="healthy after",
         export="set minReadySeconds"),
-    Key("surge", "surge", read=_read_surge, shown={"surge": "{} replicas at a time"}),
+    Key("surge", "surge", read=_read_surge, shown={"surge": "{} at a time"}),
     Key("max_body", "body_bytes_max", values.parse_size, shown={"max body": "{:,} bytes"}, export=_IN_INGRESS),
     Key("request_timeout", "silence_ms", values.parse_timeout, shown="request timeout", export=_IN_INGRESS),
     Key("buffer_uploads", "streams_uploads", lambda value: not parse_flag(value), shown={"uploads": "not buffered"},

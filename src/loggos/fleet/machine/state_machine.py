@@ -68,6 +68,7 @@ class FleetStateMachine(RevertHandlers, MeasurementHandlers, RotationHandlers, T
                 commands.Withhold: self._offer,
                 commands.Renew: self._renew,
                 commands.EndTrial: self._end_trial,
+                commands.AllowOverlap: self._allow_overlap,
                 commands.StopHung: self._stop_hung,
                 commands.Adopt: self._adopt,
                 commands.Admit: self._admit,

@@ -23,6 +23,7 @@ from loggos.fleet.agent.probes import checks_of
 from loggos.fleet.managed.registry import DATABASES, managed_of
 from loggos.fleet.relay.names import service_names
 from loggos.fleet.relay.targets import Rank, Target, encrypting_port
+from loggos.fleet.rules.overlap import held_back
 from loggos.fleet.runner.interface import Launch, RunnerUnavailableError
 from loggos.fleet.runner.pool_settings import POOL_PORT, PoolSettings
 from loggos.fleet.runner.protocol import Message
@@ -63,6 +64,7 @@ def targets_of(tables: FleetTables, service: str, authority: str = "") -> Iterat
 
     A replica is left out if it has no port yet, or if its node was removed or replaced.
     """
+    held = held_back(tables, service)
     for task in tables.open_tasks_of(service):
         node = tables.nodes.get(task.node)
         if not task.port or task.is_orphaned or not node:
@@ -73,7 +75,7 @@ def targets_of(tables: FleetTables, service: str, authority: str = "") -> Iterat
         primary_check = (spec.primary, check.host, check.scheme) if check else ("", "", "")
         managed = managed_of(spec)
         ports = {"": task.port, **dict(task.ports)}
-        rank = _rank(tables, task)
+        rank = Rank.UNFIT if task.id in held else _rank(tables, task)
         traits = (managed.steady_pattern, authority, managed.is_database)
         target = Target(task.id, node.offer.host, ports, rank, *primary_check, *traits)
         yield msgspec.structs.replace(target, is_gone=node.is_gone, stopping_text=managed.stopping_text)

@@ -28,3 +28,4 @@ ISOLATION_LEVEL: Final = 9  # a node's record of its addresses, and of whether i
 SHARED_VOLUME_LEVEL: Final = 9  # a volume that other workloads mount, and one that is mounted read-only
 IMAGE_BUILD_LEVEL: Final = 9  # images from Dockerfiles, how a container starts, and the files of a build on the host
 POOL_LEVEL: Final = 9  # a database's pooled address
+OVERLAP_LEVEL: Final = 9  # replicas that are tried at once, and held back until the first verdict

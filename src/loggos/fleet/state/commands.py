@@ -254,6 +254,15 @@ class EndTrial(Command, frozen=True, tag=65):
     failure: str = ""
 
 
+class AllowOverlap(Command, frozen=True, tag=67):
+    """Records how many extra replicas the rollout of a task may have at once."""
+
+    node: int
+    epoch: int
+    task: int
+    replicas: int
+
+
 class StopHung(Command, frozen=True, tag=66):
     """Stops a replica that fails its liveness check, without a drain. The controller then replaces it."""
 

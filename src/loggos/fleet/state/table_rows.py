@@ -284,6 +284,7 @@ class Task(Record, frozen=True):
     trial_failure: str = ""  # how it has failed to, as the end of a sentence about it
     volumes: tuple[int, ...] = ()  # their ids, in the order of its specification, once it is placed
     shared_volumes: tuple[int, ...] = ()  # likewise, those that other services own
+    overlap: int = 0  # how many extra replicas its rollout may have at once, if its agent has decided that (rules/overlap.py)
 
     def port_of(self, name: str) -> int:
         """Return a named port, or $PORT for "". It is 0 if the task has no such port, or has not started."""

@@ -21,12 +21,13 @@ from loggos.fleet.rules.takeovers import new_takeovers
 from loggos.fleet.rules.trials import CRASHED, can_fail_release, needs_trial
 from loggos.fleet.rules.volumes import replicas_down
 from loggos.fleet.specs.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX, backoff_ms, clipped
-from loggos.fleet.specs.levels import KEPT_CRASH_LEVEL
+from loggos.fleet.specs.levels import KEPT_CRASH_LEVEL, OVERLAP_LEVEL
 from loggos.fleet.specs.workloads import Kind
 from loggos.fleet.state.artifacts import has_failed_build
 from loggos.fleet.state.commands import (
     CONDITIONS_LEVEL,
     Adopt,
+    AllowOverlap,
     Assignment,
     EndTrial,
     Evict,
@@ -154,7 +155,7 @@ class TaskHandlers(VolumeHandlers):
 
     # --- what agents say -----------------------------------------------------------------------------------------------------
 
-    def _require_own_task(self, command: Adopt | EndTrial | Renew | ReportTask | StopHung) -> Task:
+    def _require_own_task(self, command: Adopt | AllowOverlap | EndTrial | Renew | ReportTask | StopHung) -> Task:
         self._require_agent(command.node, command.epoch)
         task = self._require_task(command.task)
         if task.node != command.node or task.is_orphaned:
@@ -248,6 +249,12 @@ class TaskHandlers(VolumeHandlers):
         if not command.failure and not task.is_ready:
             raise CommandRejectedError(f"task {task.id} is not ready")
         self._update(replace(task, is_on_trial=bool(command.failure), trial_failure=clipped(command.failure)))
+        return 0
+
+    def _allow_overlap(self, command: AllowOverlap, index: Index, stamps: Stamps) -> int:
+        if stamps.level < OVERLAP_LEVEL:
+            raise CommandRejectedError(f"this needs feature level {OVERLAP_LEVEL}: upgrade all nodes")
+        self._update(replace(self._require_own_task(command), overlap=command.replicas))
         return 0
 
     def _stop_hung(self, command: StopHung, index: Index, stamps: Stamps) -> int:
