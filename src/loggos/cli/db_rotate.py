@@ -38,7 +38,7 @@ def rotate(
     ] = False,
     discard_data: DiscardOption = False,
 ) -> None:
-    """Change a database's credentials, and restart the services that use it, one replica at a time.
+    """Change a database's credentials, and restart the services that use it, in a rollout.
 
     The former credentials work until no replica, batch task or session has them. The cluster finishes the rotation by itself.
     While one is under way, this command follows it, and begins no other.

@@ -95,7 +95,7 @@ def set_secret(
     replace: Annotated[bool, Option("--replace", help="Overwrite a generated value, or displace what `uses` supplies")] = False,
     discard_data: DiscardOption = False,
 ) -> None:
-    """Set a secret, and update the services that receive it, one replica at a time.
+    """Set a secret, and update the services that receive it, in a rollout.
 
     The value is stored byte for byte, and no command shows it again. On a terminal it is asked for. With --app, it is a
     variable of the application's workloads. This waits for the update, and exits with 1 if the old value stays in use.

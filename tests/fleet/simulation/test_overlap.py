@@ -26,7 +26,8 @@ class Site(Service):
             proxy.start()
 
     def running(self, version):
-        return sorted((each for each in self.checker.alive() if version in each.launch.command), key=lambda each: each.launch.task)
+        processes = (each for each in self.checker.alive() if version in each.launch.command)
+        return sorted(processes, key=lambda each: each.launch.task)
 
     def visited(self, version):
         """Return the replicas of a version to which any proxy may send requests."""

@@ -31,7 +31,7 @@ def restart(
     name: Annotated[str, Argument(metavar="NAME", help="A service, a database or an application")],
     discard_data: DiscardOption = False,
 ) -> None:
-    """Replace the replicas of a service or an application, one at a time.
+    """Replace the replicas of a service or an application, in a rollout.
 
     This makes no revision or release, and runs no release command. An application's databases keep running: restart one by its
     own name.

@@ -71,7 +71,7 @@ class RestartApplication(_OnApplication, frozen=True):
     TITLE = "Restart {name}"
     BUTTON = "Restart"
     WARNING = (
-        "The replicas of each service of {name} are replaced, one at a time. Its databases keep running, and the release command "
+        "The replicas of each service of {name} are replaced in a rollout. Its databases keep running, and the release command "
         "does not run. A singleton, or a single replica with a volume or a fixed port, is unavailable meanwhile"
     )
     discard: DiscardInput = False

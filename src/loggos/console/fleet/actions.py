@@ -146,7 +146,7 @@ class Restart(_OnWorkload, frozen=True):
 
     TITLE = "Restart {name}"
     BUTTON = "Restart"
-    WARNING = "The replicas of {name} are replaced, one at a time."
+    WARNING = "The replicas of {name} are replaced in a rollout."
     discard: DiscardInput = False
 
     @classmethod

@@ -123,9 +123,10 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
         working = [task for task in replicas.old if not step.is_overdue(task) and not step.must_vacate(task)]
         missing = wanted - len(replicas.good) - len(working)
         waiting = replicas.having(State.WAITING)
+        overlapping = 0 if ending or waiting else self.overlapping_count(step, replicas)
         if missing > 0:
             self.create_replicas(step, replicas, missing)
-        elif not ending and not waiting and (overlapping := self.overlapping_count(step, replicas)):
+        elif overlapping:
             self.create_replicas(step, replicas, overlapping)
         elif ending or not replicas.old or not replicas.is_settled:
             # One batch at a time. Otherwise a broken revision would start everywhere before its first verdict, and

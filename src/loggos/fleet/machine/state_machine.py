@@ -23,7 +23,7 @@ from loggos.base.events import (
     UserRemoved,
 )
 from loggos.base.ids import Index, Stamps
-from loggos.base.state_machine import CommandRejectedError
+from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.fleet.machine.handlers.artifacts import ArtifactHandlers
 from loggos.fleet.machine.handlers.measurements import MeasurementHandlers
 from loggos.fleet.machine.handlers.reverts import RevertHandlers
@@ -86,18 +86,7 @@ class FleetStateMachine(RevertHandlers, MeasurementHandlers, RotationHandlers, T
                 commands.BeginMeasurement: self._begin_measurement,
                 commands.AddSpare: self._add_spare,
                 commands.EndMeasurement: self._end_measurement,
-                decisions.CreateTasks: self._create_tasks,
-                decisions.Retire: self._retire,
-                decisions.RetireInTurn: self._retire,
-                decisions.EndDrain: self._end_drain,
-                decisions.Doubt: self._doubt,
-                decisions.Lose: self._lose,
-                decisions.FinishRollout: self._finish_rollout,
-                decisions.FailRollout: self._fail_rollout,
-                decisions.EndRun: self._end_run,
-                decisions.SupersedeRun: self._supersede_run,
-                decisions.Halt: self._halt,
-                decisions.Prune: self._prune,
+                **self._decision_handlers(),
                 applications.Deploy: self._deploy,
                 applications.StopApplication: self._stop_application,
                 applications.ChangeSecrets: self._change_secrets,
@@ -111,6 +100,23 @@ class FleetStateMachine(RevertHandlers, MeasurementHandlers, RotationHandlers, T
                 SetStanding: self._set_standing,
             }
         )
+
+    def _decision_handlers(self) -> dict[type[Command], CommandHandler]:
+        """Return the handlers of the controller's commands."""
+        return {
+            decisions.CreateTasks: self._create_tasks,
+            decisions.Retire: self._retire,
+            decisions.RetireInTurn: self._retire,
+            decisions.EndDrain: self._end_drain,
+            decisions.Doubt: self._doubt,
+            decisions.Lose: self._lose,
+            decisions.FinishRollout: self._finish_rollout,
+            decisions.FailRollout: self._fail_rollout,
+            decisions.EndRun: self._end_run,
+            decisions.SupersedeRun: self._supersede_run,
+            decisions.Halt: self._halt,
+            decisions.Prune: self._prune,
+        }
 
     def _set_standing(self, command: SetStanding, index: Index, stamps: Stamps) -> int:
         if stamps.level < SUCCESSION_LEVEL:
