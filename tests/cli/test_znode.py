@@ -15,6 +15,7 @@ from kazoo.security import make_digest_acl
 
 from loggos.client import VersionChanged
 from loggos.client.znode_etags import delete_if_match, etag_of, set_if_match
+from loggos.client.znodes import PIPELINED_MAX
 from loggos.testing import Cluster, start_cluster
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line, kazoo_client, loggos, loggos_json
 
@@ -77,6 +78,18 @@ def test_a_tree_shows_what_an_acl_hides(cluster: Cluster, at: tuple[str, str]) -
     assert shallow == {"paths": ["/tree", "/tree/a", "/tree/b"], "unreadable": ["/tree/b"]}
     assert "--auth" in error_line("znode", "get", "/tree/b", *at, code=1)
     assert loggos("znode", "get", "/b", "--cluster", f"{cluster.hosts}/tree", LOGGOS_AUTH="ops:pw").stdout == b"secret"
+
+
+def test_a_tree_wider_than_the_pipeline_is_shown_in_order_and_deleted(cluster: Cluster, at: tuple[str, str]) -> None:
+    paths = ["/wide", "/wide/a", *(f"/wide/a/{number:03}" for number in range(PIPELINED_MAX + 50)), "/wide/a-b", "/wide/a-b/c"]
+    with kazoo_client(cluster.hosts) as client:
+        transaction = client.transaction()
+        for path in paths:
+            transaction.create(path)
+        transaction.commit()
+        assert loggos_json("znode", "tree", "/wide", *at)["paths"] == paths
+        assert loggos_json("znode", "rm", "-r", "/wide", *at)["deleted"] == len(paths)
+        assert client.exists("/wide") is None
 
 
 @pytest.mark.parametrize("words", ["get relative", "ls /a/../b", "rm -r /", "rm -r /a --version 1", "get /a --auth name"])

@@ -36,7 +36,7 @@ from loggos.client.connection.server_errors import describe_denial
 from loggos.client.connection.sign_in import read_listeners_znode
 from loggos.client.znode_etags import delete_if_match, etag_of, set_if_match
 from loggos.client.znode_quotas import QuotaStatus, list_quotas, remove_quota, set_quota
-from loggos.client.znodes import check_path, check_value, walk
+from loggos.client.znodes import check_path, check_value, delete_descendants, in_tree_order, walk
 from loggos.protocols.node_discovery import discovering_client
 from loggos.protocols.znode_quota import QUOTA_ROOT, QuotaLimits
 from loggos.protocols.znode_ttl import TTL_REQUIREMENT
@@ -274,22 +274,12 @@ def remove(
     _require_one_guard(version, if_match)
     with zookeeper_session(cluster, auth, "delete", path) as client, _rejecting():
         if if_match is None:
-            deleted = 1 + (_delete_descendants(client, path) if recursive else 0)
+            deleted = 1 + (delete_descendants(client, path) if recursive else 0)
             client.delete(path, _ANY_VERSION if version is None else version)
         else:
             deleted = delete_if_match(client, path, if_match, recursive=recursive)
     if as_json:
         print(json.dumps({"path": path, "deleted": deleted}))
-
-
-def _delete_descendants(client: KazooClient, path: str) -> int:
-    descendants = [each for each, depth, _ in walk(client, path) if depth]
-    deleted = 0
-    for descendant in reversed(descendants):
-        with suppress(exceptions.NoNodeError):
-            client.delete(descendant)
-            deleted += 1
-    return deleted
 
 
 @znode_app.command("tree")
@@ -305,7 +295,7 @@ def tree(
     Example: loggos znode tree /app --depth 2
     """
     with zookeeper_session(cluster, auth, "read", path) as client:
-        found = list(walk(client, path, depth))
+        found = in_tree_order(walk(client, path, depth))
     if as_json:
         unreadable = [each for each, _, stat in found if stat is None]
         etag = {} if unreadable or depth is not None else {"etag": etag_of(stat for _, _, stat in found)}

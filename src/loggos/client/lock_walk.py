@@ -25,9 +25,9 @@ from loggos.client.lock_inspection import (
     queue_paths,
 )
 from loggos.client.recipes.semaphore import LAYOUTS
+from loggos.client.znodes import pipelined
 
 WALKED_MAX: Final = 100_000  # znodes per search, each of which costs a request
-_PIPELINED_MAX: Final = 200  # requests in flight, well below the 1,000 at which ZooKeeper throttles
 _REPLY_TIMEOUT_S: Final = 30.0  # long enough for an election
 
 
@@ -73,7 +73,6 @@ def _is_queued(name: str) -> bool:
 
 def _read_all(read: Callable[[str], Any], paths: Sequence[str]) -> Iterator[tuple[str, Any]]:
     """Yield each path that exists and is readable, with the result of kazoo's asynchronous method `read`."""
-    for start in range(0, len(paths), _PIPELINED_MAX):
-        for path, pending in [(path, read(path)) for path in paths[start : start + _PIPELINED_MAX]]:
-            with suppress(NoNodeError, NoAuthError):
-                yield path, pending.get(timeout=_REPLY_TIMEOUT_S)
+    for path, pending in pipelined(read, paths):
+        with suppress(NoNodeError, NoAuthError):
+            yield path, pending.get(timeout=_REPLY_TIMEOUT_S)

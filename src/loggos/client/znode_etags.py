@@ -20,7 +20,7 @@ from kazoo.protocol.serialization import int_struct, long_struct, write_string
 
 from loggos.base.errors import ClientError
 from loggos.client.errors import VersionChanged
-from loggos.client.znodes import first_failure, walk
+from loggos.client.znodes import first_failure, in_tree_order, walk
 from loggos.protocols.znode_check import CHECK_UNCHANGED, CHECK_UNCHANGED_LEVEL
 
 SUBTREE_ZNODES_MAX: Final = 1_000  # so that one multi deletes them, if their paths have up to 500 bytes
@@ -41,7 +41,7 @@ class CheckUnchanged(NamedTuple):
 
 
 def etag_of(stats: Iterable[Any]) -> str:
-    """Return the ETag of a znode, given its Stat, or of a subtree, given the Stats in the order of `walk`."""
+    """Return the ETag of a znode, given its Stat, or of a subtree, given the Stats as `in_tree_order` sorts them."""
     numbers = " ".join(f"{stat.mzxid}.{stat.aversion}" for stat in stats)
     return hashlib.blake2b(numbers.encode(), digest_size=_ETAG_BYTES).hexdigest()
 
@@ -49,7 +49,8 @@ def etag_of(stats: Iterable[Any]) -> str:
 def read_subtree(client: KazooClient, root: str, timeout_s: float | None = None) -> dict[str, Any]:
     """Return the Stat of each znode of a subtree, parents first. Raises ClientError if it cannot be deleted at once."""
     client.sync_async(root).get(timeout=timeout_s)
-    stats = {path: stat for path, _, stat in islice(walk(client, root, timeout_s=timeout_s), SUBTREE_ZNODES_MAX + 1)}
+    found = islice(walk(client, root, timeout_s=timeout_s), SUBTREE_ZNODES_MAX + 1)
+    stats = {path: stat for path, _, stat in in_tree_order(found)}
     advice = "`loggos znode rm --recursive` without --if-match deletes znodes one by one"
     if len(stats) > SUBTREE_ZNODES_MAX:
         raise ClientError(f"cannot delete {root} at once, because its subtree has over {SUBTREE_ZNODES_MAX:,} znodes: {advice}")

@@ -15,7 +15,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError, NoNodeError, NotEmptyError
 
 from loggos.base.errors import ClientError, ConfigError
-from loggos.client.znodes import check_path, walk
+from loggos.client.znodes import check_path, in_tree_order, walk
 from loggos.protocols.znode_quota import (
     LIMITS_ZNODE,
     QUOTA_ROOT,
@@ -103,7 +103,8 @@ def _related_paths(client: KazooClient, path: str) -> list[str]:
             if client.exists(f"{QUOTA_ROOT}{parent}{LIMITS_ZNODE}"):
                 found.append(str(parent))
     with suppress(NoNodeError):
-        below = [each for each, _, _ in walk(client, QUOTA_ROOT + path.rstrip("/")) if each.endswith(LIMITS_ZNODE)]
+        subtree = in_tree_order(walk(client, QUOTA_ROOT + path.rstrip("/")))
+        below = [each for each, _, _ in subtree if each.endswith(LIMITS_ZNODE)]
         found += [each.removeprefix(QUOTA_ROOT).removesuffix(LIMITS_ZNODE) for each in below]
     return list(filter(can_have_quota, found))
 

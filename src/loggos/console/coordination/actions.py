@@ -11,7 +11,7 @@ from typing import Annotated, Final
 from loggos.base.errors import InputError
 from loggos.base.limits import VALUE_BYTES_MAX
 from loggos.client.znode_etags import delete_if_match, etag_of, read_subtree, require_etag, set_if_match
-from loggos.client.znodes import check_value, walk
+from loggos.client.znodes import check_value, in_tree_order, walk
 from loggos.console.actions import Action, Done, Input, command_words, unless_emptied
 from loggos.console.clients import CALL_TIMEOUT_S
 from loggos.console.coordination.connection import zookeeper
@@ -120,7 +120,8 @@ class DeleteZnode(Action, frozen=True):
         path = request.parameters.get("path", "")
         with suppress(*EXPECTED_ERRORS), zookeeper(request.clients, "read", path) as client:
             if below := request.number("below", 0):
-                paths = [f"`{each}`" for each, _, _ in islice(walk(client, path, timeout_s=CALL_TIMEOUT_S), 1, LISTED_MAX + 1)]
+                found = islice(walk(client, path, timeout_s=CALL_TIMEOUT_S), 1, LISTED_MAX + 1)
+                paths = [f"`{each}`" for each, _, _ in in_tree_order(found)]
                 rest = [f"and {below - LISTED_MAX:,} more"] if below > LISTED_MAX else []
                 return [(f"It has {counted(below, 'znode')} below it:", [*paths, *rest])]
         return ()
