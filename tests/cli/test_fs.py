@@ -156,6 +156,16 @@ def test_the_trash_takes_a_folder_where_it_has_a_file(with_trash, capsys):
     assert re.search(r"/Current/out\d+/d/part", capsys.readouterr().out)
 
 
+def test_a_pattern_that_matches_the_trash_does_not_delete_what_it_moves_there(with_trash):
+    host, port = with_trash.split(":")
+    files = LoggosFileSystem(webhdfs=with_trash)
+    home = f"/user/{files.api.user}"
+    names = [f"kept-{number}" for number in range(20)]
+    files.pipe({f"{home}/{name}": b"x" for name in (".Trash/old", *names)})
+    assert main(["rm", "-r", f"{home}/*", "--cluster", f"{host}:{int(port) - 2}"]) == 0
+    assert files.find(home) == sorted(f"{home}/.Trash/Current{home}/{name}" for name in names)
+
+
 def test_a_folder_that_may_not_be_listed_is_not_taken_for_an_empty_one(fs, top, file_server):
     for words in ("mkdir -p {0}/a/shut", "touch {0}/a/shut/f", "chmod 700 {0}/a/shut"):
         fs(words.format(top))
@@ -197,3 +207,29 @@ def test_a_pattern_with_a_final_slash_removes_only_folders(fs, file_server, top)
 def test_fsck_counts_one_in_the_singular(fs, file_server, top):
     LoggosFileSystem(file_server.hosts).pipe(f"{top}/f", b"x")
     assert fs(f"fsck {top}").startswith("1 file in 1 directory, 1 byte in 1 block\n")
+
+
+def test_a_recursive_chmod_opens_each_directory_before_it_lists_it(fs, file_server, top):
+    def as_eve(words):
+        command = [sys.executable, "-m", "loggos", "fs", *words.split(), "--cluster", file_server.hosts]
+        return subprocess.run(command, env=child_environment() | {"HADOOP_USER_NAME": "eve"}, capture_output=True, text=True)
+
+    files = LoggosFileSystem(file_server.hosts)
+    files.pipe({f"{top}/{outer}/{inner}/f": b"x" for outer in "abc" for inner in "abcdefghijk"})
+    fs(f"chown -R eve {top}")
+    fs(f"chmod -R 000 {top}")
+    assert "Permission denied" in as_eve(f"ls -R {top}").stderr
+    assert as_eve(f"chmod -R 700 {top}").returncode == 0
+    assert {info["permission"] for info in files.find(top, withdirs=True, detail=True).values()} == {"700"}
+    assert fs(f"ls -R -C {top}").split() == files.find(top, withdirs=True)[1:]
+
+
+def test_many_paths_are_reported_in_order_and_the_first_of_two_moves_to_one_name_wins(fs, file_server, top):
+    files = LoggosFileSystem(file_server.hosts)
+    names = [f"{number:02}" for number in range(30)]
+    files.pipe({f"{top}/from/{name}/f": name.encode() for name in names})
+    assert fs(f"cat {top}/from/*/f") == "".join(names)
+    assert fs(f"du {top}/from").split()[2::3] == [f"{top}/from/{name}" for name in names]
+    assert fs(f"mv {top}/from/*/f {top}/", 1).count("File exists") == 29
+    assert files.cat(f"{top}/f") == b"00"
+    assert fs(f"rm -skipTrash {top}/from/*/f").splitlines() == [f"Deleted {top}/from/{name}/f" for name in names[1:]]

@@ -11,6 +11,7 @@ import pytest
 from crc32c import crc32c
 from fsspec.callbacks import Callback
 
+from loggos.cli.fs.shell import FsShell
 from loggos.client.files.bulk import read_ahead
 from loggos.client.files.connections import RequestBody
 from loggos.client.files.directory_sync import DirectoryMirror
@@ -148,3 +149,26 @@ def test_a_program_can_upload_while_it_exits(files, top, here):
     program = f"import atexit; from loggos.client.files.filesystem import LoggosFileSystem as F; {upload}"
     subprocess.run([sys.executable, "-c", program], env=child_environment(), check=True)
     assert len(files.find(top)) == 41
+
+
+def test_cat_reads_small_files_in_a_batch_and_keeps_its_errors(files, top):
+    contents = {f"{top}/{number}": bytes([number]) * (SMALL_BYTES + 1 if number == 7 else number) for number in range(30)}
+    files.pipe(contents)
+    relay = Relay(files, lambda request: request)
+    assert files.cat(f"{top}/*") == contents
+    assert relay.sent.count("OPENFILES") == relay.sent.count("OPEN") == 1
+    paths = [*contents, f"{top}/absent"]
+    assert files.cat(paths, on_error="omit") == contents
+    assert isinstance(files.cat(paths, on_error="return")[f"{top}/absent"], FileNotFoundError)
+    with pytest.raises(FileNotFoundError):
+        files.cat(paths)
+
+
+def test_a_pattern_of_a_command_takes_its_statuses_from_the_listing(file_server, top):
+    shell = FsShell("ls", file_server.hosts, False)
+    shell.fs.pipe({f"{top}/{name}": b"x" for name in ("a", "b/inner", *map(str, range(20)))})
+    expected = [(path, shell.api.status(path)) for path in shell.fs.ls(top)]
+    relay = Relay(shell.fs, lambda request: request)
+    shell.api = shell.fs.api
+    assert shell.glob(f"{top}/*") == expected
+    assert len(relay.sent) < 5

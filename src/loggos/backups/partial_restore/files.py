@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 from loggos.backups.messages import BackupError
 from loggos.backups.partial_restore.source import BackupReader, staging_prefix, target_exists
 from loggos.base.errors import ConfigError, LoggosError
+from loggos.base.run_ahead import change_all
 from loggos.client.files.connections import RequestBody
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.files.blocks import extents
@@ -106,12 +108,11 @@ def restore_path(backup: BackupReader, fs: LoggosFileSystem, path: str, target: 
         )
     with staged(fs, target, posixpath.basename(target)) as staging:
         entries = list(source.walk(top, staging))
-        directories = [(each, node) for each, node in entries if isinstance(node, Directory)]
-        for each, _ in directories:
-            fs.api.set("MKDIRS", each)
+        directories = {each: node for each, node in entries if isinstance(node, Directory)}
+        by_depth = sorted(directories, key=lambda each: each.count("/"))
+        change_all(partial(fs.api.set, "MKDIRS"), by_depth, str)
         restored = copy_files(source, fs, [(each, node) for each, node in entries if isinstance(node, File)])
-        for each, node in reversed(directories):
-            set_attributes(fs, each, node)
+        change_all(lambda each: set_attributes(fs, each, directories[each]), reversed(by_depth), str)
     if target == path:  # Public rules belong to a bucket's name, and the rename would have removed them.
         _set_s3_metadata(fs, target, [each for each in top.xattrs if each[0] in object_metadata.PUBLIC_RULES])
     return restored

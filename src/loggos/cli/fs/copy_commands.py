@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 from functools import partial
-from itertools import chain, filterfalse
+from itertools import chain
 from typing import Annotated, Any, Final
 
 from typer import Argument, Option
@@ -21,7 +21,7 @@ from loggos.cli.fs.shell import FsShell, is_directory, parse_number
 from loggos.cli.fs.transfers import open_transfers
 from loggos.cli.options import FILE_BYTES
 from loggos.client.files.atomic_write import atomic_local_file, is_temporary
-from loggos.client.files.bulk import Planned, downloads, local_size, uploads
+from loggos.client.files.bulk import Planned, downloads, local_size, streams, uploads
 from loggos.client.files.copy_modes import local_permissions, permissions_of
 from loggos.client.files.errors import os_error
 from loggos.client.files.limits import IDLE_CONNECTIONS_MAX, PIECE_BYTES
@@ -191,14 +191,14 @@ def _getmerge(
     """
     roots = list(shell.expand(sources))
     files = [(path, status) for root, _ in roots for path, status in shell.walk(root) if not is_directory(status)]
-    paths = [path for path, _ in files]
+    paths = [path for path, _ in files if not is_temporary(path)]
     allowed = ALL_BITS
     for _, status in (*roots, *files):
         allowed &= allowed_bits(permissions_of(status))
     if not shell.exit_code:
         with atomic_local_file(_local_path(target), allowed) as file:
-            for path in filterfalse(is_temporary, paths):
-                file.writelines(chain(shell.fs.stream(path), [b"\n"] * newline))
+            for pieces in streams(shell.fs, paths):
+                file.writelines(chain(pieces(), [b"\n"] * newline))
 
 
 @fs_command("append", PANEL, alias="appendToFile")

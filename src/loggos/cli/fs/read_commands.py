@@ -14,6 +14,8 @@ import zlib
 from collections.abc import Iterable
 from compression import zstd
 from datetime import UTC, datetime
+from functools import partial
+from itertools import batched, groupby
 from typing import Annotated, Final
 
 from typer import Argument, Option
@@ -22,7 +24,9 @@ from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import Situation
 from loggos.cli.fs.app import Paths, Recursive, fs_command
 from loggos.cli.fs.shell import FsShell, hadoop_size, is_directory
+from loggos.client.files.bulk import streams
 from loggos.client.files.errors import os_error
+from loggos.client.files.limits import PIECE_BYTES
 from loggos.client.files.webhdfs import FileStatus
 
 _PANEL: Final = "Read"
@@ -118,7 +122,11 @@ def _decompression_errors() -> tuple[type[Exception], ...]:
 
 
 def _write_contents(shell: FsShell, paths: list[str], start: int | None = None, end: int | None = None) -> None:
-    shell.for_each(paths, lambda path, _: _write_output(shell.fs.stream(path, start, end)))
+    for text in paths:
+        matches = [path for path, _ in shell.expand([text])]
+        for path, pieces in zip(matches, streams(shell.fs, matches, slice(start, end)), strict=True):
+            with shell.reporting_errors(path):
+                _write_output(pieces())
 
 
 @fs_command("cat", _PANEL)
@@ -228,11 +236,10 @@ def _du(
     if header:
         shell.emit("SIZE  DISK_SPACE_CONSUMED_WITH_ALL_REPLICAS  FULL_PATH_NAME")
     for root in shell.expand(paths or []):
-        for path, _ in [root] if summarize else shell.walk(root[0]):
-            with shell.reporting_errors(path):
-                sums = shell.api.get("GETCONTENTSUMMARY", path)
-                sizes = [f"{hadoop_size(sums[name], human_readable):<7}" for name in ("length", "spaceConsumed")]
-                shell.emit("  ".join([*sizes, path]), {"path": path, **sums})
+        found = [root] if summarize else shell.walk(root[0])
+        for path, _, sums in shell.gather(found, partial(shell.api.get, "GETCONTENTSUMMARY")):
+            sizes = [f"{hadoop_size(sums[name], human_readable):<7}" for name in ("length", "spaceConsumed")]
+            shell.emit("  ".join([*sizes, path]), {"path": path, **sums})
 
 
 @fs_command("count", _PANEL, has_json=True)
@@ -250,17 +257,13 @@ def _count(
     if header:
         names = "QUOTA REM_QUOTA SPACE_QUOTA REM_SPACE_QUOTA " * with_quotas + "DIR_COUNT FILE_COUNT CONTENT_SIZE"
         shell.emit(" ".join([*[f"{name:>12}" for name in names.split()], "PATHNAME"]))
-
-    def print_counts(path: str, _: FileStatus) -> None:
-        sums = shell.api.get("GETCONTENTSUMMARY", path)
+    for path, _, sums in shell.gather(shell.expand(paths), partial(shell.api.get, "GETCONTENTSUMMARY")):
         quotas = (sums["quota"], sums["directoryCount"] + sums["fileCount"]), (sums["spaceQuota"], sums["spaceConsumed"])
         columns = []
         for quota, used in quotas if with_quotas else ():
             columns += ["none", "inf"] if quota < 0 else [hadoop_size(size, human_readable) for size in (quota, quota - used)]
         columns += [hadoop_size(sums[name], human_readable) for name in ("directoryCount", "fileCount", "length")]
         shell.emit(" ".join([*[f"{column:>12}" for column in columns], path]), {"path": path, **sums})
-
-    shell.for_each(paths, print_counts)
 
 
 @fs_command("df", _PANEL, has_json=True)
@@ -286,9 +289,7 @@ def _checksum(shell: FsShell, paths: Paths) -> None:
 
     Example: loggos fs checksum /data/orders.csv
     """
-
-    def print_checksum(path: str, _: FileStatus) -> None:
-        total = shell.api.get("GETFILECHECKSUM", path)
-        print(path, total["algorithm"], total["bytes"][: 2 * total["length"]], sep="\t")
-
-    shell.for_each(paths, print_checksum)
+    for is_small, alike in groupby(shell.expand(paths), lambda each: each[1]["length"] <= PIECE_BYTES):
+        for group in [alike] if is_small else batched(alike, 1, strict=True):  # Ctrl-C can interrupt only a single request.
+            for path, _, total in shell.gather(group, partial(shell.api.get, "GETFILECHECKSUM")):
+                print(path, total["algorithm"], total["bytes"][: 2 * total["length"]], sep="\t")

@@ -8,24 +8,30 @@ import os
 import posixpath
 import re
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
 from glob import has_magic
+from itertools import batched
 from typing import Final
 
 from loggos.base.errors import ConfigError
-from loggos.base.fs_glob import glob_entries
+from loggos.base.fs_glob import FileInfo, glob_entries
+from loggos.base.run_ahead import run_ahead, run_by_level
 from loggos.base.sizes import size_in_bytes
 from loggos.cli.exit_codes import Situation
+from loggos.client.files.atomic_write import is_temporary
 from loggos.client.files.errors import os_error, printable
 from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.client.files.listings import Entries, file_info, list_ahead
 from loggos.client.files.patterns import as_pattern
-from loggos.client.files.webhdfs import FileStatus
+from loggos.client.files.webhdfs import FileStatus, WebHdfs
 from loggos.client.resolver.listeners import WrongSecretError
 
 PathStatus = tuple[str, FileStatus]
 _URL: Final = re.compile(r"(\w+)://([^/]*)(.*)")
 _CHOICE: Final = re.compile(r"\{([^{}]*)\}")
+_ENTRIES_AHEAD: Final = 1_000  # one page of a listing, whose subdirectories a walk lists concurrently
 
 
 def hadoop_size(size: int, human_readable: bool = True) -> str:
@@ -45,6 +51,19 @@ def parse_number(text: str) -> int:
 def is_directory(status: FileStatus | None) -> bool:
     """Return whether the status is that of a directory. None stands for a missing path."""
     return status is not None and bool(status["type"] == "DIRECTORY")
+
+
+class _Lister:
+    """Lists directories for `glob_entries`, and keeps each entry's status, so that a match needs no request of its own."""
+
+    protocol = LoggosFileSystem.protocol
+
+    def __init__(self, api: WebHdfs) -> None:
+        self._api = api
+
+    def ls(self, directory: str, detail: bool) -> list[FileInfo]:
+        entries = [(path, status) for path, status in self._api.listing(directory) if not is_temporary(path)]
+        return [file_info(path, status) | {"status": status | {"pathSuffix": ""}} for path, status in entries]
 
 
 class FsShell:
@@ -110,10 +129,11 @@ class FsShell:
         names = (as_pattern(self.fs, path) or path).replace("[^", "[!").split("/")
         fixed = next((place for place, name in enumerate(names) if has_magic(name)), 0)
         top = "/".join(names[:fixed]) or "/"
-        if not fixed or not self.api.look(top):
+        status = self.api.look(top) if fixed else None
+        if status is None:
             return []
-        found = {info["name"] for info in glob_entries(self.fs, self.fs.info(top), names[fixed:], bool, matches_keys=False)}
-        return [(name, self.api.status(name)) for name in sorted(found - {top})]
+        found = glob_entries(_Lister(self.api), file_info(top, status), names[fixed:], bool, matches_keys=False)
+        return sorted({info["name"]: info["status"] for info in found if info["name"] != top}.items())
 
     def _first_choice(self, path: str) -> re.Match[str] | None:
         """Return the regex match of the first glob alternative `{a,b}` in a path, or None.
@@ -147,16 +167,54 @@ class FsShell:
 
     def walk(self, directory: str, *, deep: bool = False) -> Iterator[PathStatus]:
         """Yield the entries of a directory, with `deep` recursively. A directory that cannot be listed is reported."""
-        with self.reporting_errors(directory):
-            for path, status in self.api.listing(directory):
-                yield path, status
-                yield from self.walk(path, deep=True) if deep and is_directory(status) else ()
+        return self._walk(directory, partial(self.api.listing, directory), deep)
 
-    def for_each(self, texts: list[str], do: Callable[[str, FileStatus], object], *, deep: bool = False) -> None:
+    def _walk(self, directory: str, entries: Callable[[], Entries], deep: bool) -> Iterator[PathStatus]:
+        with self.reporting_errors(directory):
+            if not deep:
+                yield from entries()
+                return
+            for page in batched(entries(), _ENTRIES_AHEAD, strict=False):
+                listings = list_ahead(self.api, [path for path, status in page if is_directory(status)])
+                for path, status in page:
+                    yield path, status
+                    if is_directory(status):
+                        yield from self._walk(*next(listings), deep)
+
+    def for_each(self, texts: list[str], do: Callable[[str, FileStatus], object]) -> None:
         """Call `do(path, status)` for each match of the glob patterns `texts`. An OSError is printed, and the loop continues."""
-        for path, status in self.expand(texts, deep=deep):
+        for path, status in self.expand(texts):
             with self.reporting_errors(path):
                 do(path, status)
+
+    def gather[R](self, found: Iterable[PathStatus], request: Callable[[str], R]) -> Iterator[tuple[str, FileStatus, R]]:
+        """Call `request` for several paths at a time, and yield each with its result, in order. An OSError is printed."""
+        for (path, status), wait in run_ahead(lambda each: request(each[0]), found):
+            with self.reporting_errors(path):
+                yield path, status, wait()
+
+    def change_each(self, texts: list[str], change: Callable[[str, FileStatus], str | None], *, deep: bool = False) -> None:
+        """Like `for_each`, for several matches at a time, and with `deep` for all paths below them. A result is printed.
+
+        A directory is changed before it is listed, because the change may give the right to do so.
+        """
+        for text in texts:
+            directories = self.change_paths(self.expand([text]), change)
+            while deep and directories:
+                level = (entry for listing in list_ahead(self.api, directories) for entry in self._walk(*listing, deep=False))
+                directories = self.change_paths(level, change)
+
+    def change_paths(self, found: Iterable[PathStatus], change: Callable[[str, FileStatus], str | None]) -> list[str]:
+        """Change distinct paths, several at a time, and return the directories among them."""
+        directories = []
+        with closing(run_by_level(lambda each: change(*each), found, lambda each: each[0])) as changes:
+            for (path, status), wait in changes:
+                with self.reporting_errors(path):
+                    if line := wait():
+                        print(line)
+                if is_directory(status):
+                    directories.append(path)
+        return directories
 
     def emit(self, text: str, value: object = None) -> None:
         """Print `text`, or with --json print `value` on one line. Text without a value is left out of JSON output."""

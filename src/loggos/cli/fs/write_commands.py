@@ -5,18 +5,22 @@ from __future__ import annotations
 import errno
 import re
 import time
+from contextlib import closing
+from functools import partial
+from itertools import groupby
 from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
+from loggos.base.run_ahead import run_ahead
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.fs.app import Paths, Recursive, fs_command
 from loggos.cli.fs.copy_commands import Sources, Target, cluster_targets
 from loggos.cli.fs.shell import FsShell, is_directory, parse_number
 from loggos.cli.options import FILE_BYTES
 from loggos.client.files.errors import os_error
-from loggos.client.files.trash import discard, trash_root
+from loggos.client.files.trash import discard, goes_to_trash, trash_root
 from loggos.client.files.webhdfs import FileStatus
 
 _CHANGE: Final = "Create, move and delete"
@@ -74,9 +78,16 @@ def _mv(shell: FsShell, sources: Sources, target: Target) -> None:
 
     Example: loggos fs mv /incoming/orders.csv /data/
     """
-    for source, destination in cluster_targets(shell, [path for path, _ in shell.expand(sources)], target):
-        with shell.reporting_errors(source):
-            shell.fs.rename_atomically(source, destination)
+    found = list(shell.expand(sources))
+    moves = list(cluster_targets(shell, [path for path, _ in found], target))
+    # The order matters if a move can create, take or contain the source or the destination of another.
+    has_distinct_paths = len({path for move in moves for path in move}) == 2 * len(moves)
+    are_independent = has_distinct_paths and not any(is_directory(status) for _, status in found)
+    for group in [moves] if are_independent else [[move] for move in moves]:
+        with closing(run_ahead(lambda move: shell.fs.rename_atomically(*move), group)) as renames:
+            for (source, _), wait in renames:
+                with shell.reporting_errors(source):
+                    wait()
 
 
 @fs_command("rm", _CHANGE, alias="rmr")
@@ -93,14 +104,16 @@ def _rm(
     """
     trash = "" if skip_trash else trash_root(shell.fs)
 
-    def remove(path: str, status: FileStatus) -> None:
+    def remove(path: str, status: FileStatus) -> str:
         if is_directory(status) and not (recursive or shell.name == "rmr"):
             raise os_error(errno.EISDIR, path)
         moved = discard(shell.fs, path, trash)
-        print(f"Moved: '{path}' to trash at: {moved}" if moved else f"Deleted {path}")
+        return f"Moved: '{path}' to trash at: {moved}" if moved else f"Deleted {path}"
 
-    if wanted := [text for text in paths if not force or shell.glob(text)]:
-        shell.for_each(wanted, remove)
+    for text in [text for text in paths if not force or shell.glob(text)]:
+        # A deletion of the trash must not overlap with a move into it.
+        for _, alike in groupby(shell.expand([text]), lambda each: goes_to_trash(each[0], trash)):
+            shell.change_paths(alike, remove)
 
 
 @fs_command("rmdir", _CHANGE)
@@ -109,7 +122,7 @@ def _rmdir(shell: FsShell, paths: Paths) -> None:
 
     Example: loggos fs rmdir /data/2025
     """
-    shell.for_each(paths, lambda path, _: shell.fs.rmdir(path))
+    shell.change_each(paths, lambda path, _: shell.fs.rmdir(path))
 
 
 @fs_command("expunge", _CHANGE)
@@ -182,7 +195,7 @@ def _chmod(
 
     Example: loggos fs chmod -R 750 /data
     """
-    shell.for_each(paths, lambda path, status: shell.fs.chmod(path, _parse_mode(mode, status)), deep=recursive)
+    shell.change_each(paths, lambda path, status: shell.fs.chmod(path, _parse_mode(mode, status)), deep=recursive)
 
 
 @fs_command("chown", _ATTRIBUTES, alias="chgrp")
@@ -197,7 +210,7 @@ def _chown(
     Example: loggos fs chown -R etl:staff /data
     """
     user, _, group = (f":{owner}" if shell.name == "chgrp" else owner).partition(":")
-    shell.for_each(paths, lambda path, _: shell.fs.chown(path, user or None, group or None), deep=recursive)
+    shell.change_each(paths, lambda path, _: shell.fs.chown(path, user or None, group or None), deep=recursive)
 
 
 @fs_command("setrep", _ATTRIBUTES)
@@ -213,10 +226,10 @@ def _setrep(
     Example: loggos fs setrep -w 2 /data
     """
     count = parse_number(replication)
-    for path, _ in shell.expand(paths, deep=True):
-        with shell.reporting_errors(path):
-            if shell.api.set("SETREPLICATION", path, replication=count):
-                print(f"Replication {count} set: {path}")
+    set_replication = partial(shell.api.set, "SETREPLICATION", replication=count)
+    for path, _, is_set in shell.gather(shell.expand(paths, deep=True), set_replication):
+        if is_set:
+            print(f"Replication {count} set: {path}")
     for path, _ in shell.expand(paths) if wait else ():
         while shell.api.get("FSCK", path)["underReplicated"]:
             if count > sum([node["live"] and node["mode"] == "service" for node in shell.api.get("GETNODES")]):
@@ -254,7 +267,7 @@ def _setfacl(
         if own := [each for each in entries if not (skips_defaults and each.startswith("default:"))]:
             shell.api.set(chosen[0], path, aclspec=",".join(own) or None)
 
-    shell.for_each(paths, edit, deep=recursive)
+    shell.change_each(paths, edit, deep=recursive)
 
 
 def _with_effective_permissions(entry: str, mask: str) -> str:
@@ -268,9 +281,8 @@ def _getfacl(shell: FsShell, paths: Paths, recursive: Recursive = False) -> None
 
     Example: loggos fs getfacl /data
     """
-
-    def print_acl(path: str, status: FileStatus) -> None:
-        entries = shell.api.get("GETACLSTATUS", path)["entries"]
+    for path, status, acl in shell.gather(shell.expand(paths, deep=recursive), partial(shell.api.get, "GETACLSTATUS")):
+        entries = acl["entries"]
         digits = map(int, status["permission"].zfill(3)[-3:])
         user, group, other = ("-r"[bits >> 2] + "-w"[bits >> 1 & 1] + "-x"[bits & 1] for bits in digits)
         access = [_with_effective_permissions(each, group) for each in entries if not each.startswith("default:")]
@@ -282,8 +294,6 @@ def _getfacl(shell: FsShell, paths: Paths, recursive: Recursive = False) -> None
             *entries[len(access) :],
         ]
         print(f"# file: {path}", f"# owner: {status['owner']}", f"# group: {status['group']}", *lines, "", sep="\n")
-
-    shell.for_each(paths, print_acl, deep=recursive)
 
 
 @fs_command("setfattr", _ATTRIBUTES)
@@ -315,13 +325,11 @@ def _getfattr(
 
     Example: loggos fs getfattr -d /data/orders.csv
     """
-
-    def print_attributes(path: str, _: FileStatus) -> None:
-        found = shell.api.get("GETXATTRS", path, encoding=encoding, **{"xattr.name": name})
+    options: dict[str, Any] = {"encoding": encoding, "xattr.name": name}
+    read = partial(shell.api.get, "GETXATTRS", **options)
+    for path, _, found in shell.gather(shell.expand(paths, deep=recursive), read):
         lines = [each["name"] + (f"={each['value']}" if each["value"] else "") for each in found]
         print(f"# file: {path}", *[line if line.isprintable() else repr(line)[1:-1] for line in lines], sep="\n")
-
-    shell.for_each(paths, print_attributes, deep=recursive)
 
 
 @fs_command("quota", _ATTRIBUTES)

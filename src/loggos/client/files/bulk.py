@@ -7,17 +7,20 @@ which also serves Apache HDFS and older nodes.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from loggos.base.file_modes import allowed_bits
+from loggos.base.run_ahead import start
 from loggos.client.files.atomic_write import atomic_local_file
 from loggos.client.files.copy_modes import permissions_of
 from loggos.client.files.limits import BATCH_FILES_MAX, BATCH_PATHS_BYTES, PIECE_BYTES
-from loggos.client.files.transfers import Transfer, start
+from loggos.client.files.transfers import Transfer
 from loggos.client.files.webhdfs import Fetched, WebHdfs
+
+_WHOLE: Final = slice(None)
 
 
 class Planned(NamedTuple):
@@ -59,6 +62,15 @@ def read_ahead(api: WebHdfs, paths: Sequence[str]) -> Iterator[Fetched | None]:
         yield from batch
     finally:
         pool.shutdown(wait=False)
+
+
+def streams(fs: Any, paths: Sequence[str], part: slice = _WHOLE) -> Iterator[Callable[[], Iterable[bytes]]]:
+    """Yield for each path a function that returns a part of the file in pieces. Small files arrive in batches."""
+    for path, fetched in zip(paths, read_ahead(fs.api, paths), strict=True):
+        if fetched is None or fetched.content is None:
+            yield partial(fs.stream, path, part.start, part.stop)
+        else:
+            yield partial(list, [fetched.content[part]])
 
 
 def _save(fetched: Fetched, path: str, callback: Any) -> None:

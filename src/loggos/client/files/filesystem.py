@@ -14,7 +14,7 @@ import posixpath
 import shutil
 import time
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from functools import lru_cache, partial
@@ -30,18 +30,20 @@ from fsspec.utils import isfilelike, stringify_path
 
 from loggos.base.errors import ClientError
 from loggos.base.file_modes import Permissions, allowed_bits
+from loggos.base.run_ahead import change_all
 from loggos.base.task_identity import own_task
 from loggos.base.users import hadoop_user
 from loggos.client.files.atomic_write import AtomicUpload, atomic_local_file, body_of, is_temporary
-from loggos.client.files.bulk import Planned, downloads, local_size, uploads
+from loggos.client.files.bulk import Planned, downloads, local_size, read_ahead, uploads
 from loggos.client.files.copy_modes import copy_directory, local_permissions, permissions_of, restricted_mode
 from loggos.client.files.credentials import ProfileArgument, ProfileFile
 from loggos.client.files.errors import os_error
 from loggos.client.files.failover import NodeSelector
 from loggos.client.files.limits import CLUSTERS_KEPT, OPEN_PIN_S, PART_BYTES, PIECE_BYTES, STREAM_PIN_S, TIMEOUT_S
+from loggos.client.files.listings import error_handler, file_info, listed_name, walk_trees
 from loggos.client.files.open_files import Appender, CompressingWriter, Reader, TextWriter, Writer
 from loggos.client.files.patterns import Glob, as_pattern, copy_plan, expand_paths, move_plan
-from loggos.client.files.transfers import run_transfers
+from loggos.client.files.transfers import Transfer, run_transfers
 from loggos.client.files.webhdfs import FileStatus, WebHdfs
 from loggos.client.resolver.target import is_under_test, resolve
 from loggos.client.timeouts import is_number
@@ -60,32 +62,11 @@ class BlockLocation(NamedTuple):
     hosts: tuple[str, ...]
 
 
-class _ListedName(str):
-    """A path string in the result of `ls` that also works like its info dict, as in `name["type"]`.
-
-    DuckDB needs this: it calls `ls(url)` and expects dicts, because fsspec's default is `detail=True`.
-    """
-
-    info: dict[str, Any]
-
-    def __getitem__(self, key: Any) -> Any:
-        return self.info[key] if isinstance(key, str) else super().__getitem__(key)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return str, (str(self),)
-
-
-def _listed_name(path: str, status: FileStatus) -> str:
-    name = _ListedName(path)
-    name.info = file_info(path, status)
-    return name
-
-
 class _StrictLocalFileSystem(LocalFileSystem):  # type: ignore[misc]
     """The local file system, except that a directory that cannot be listed is an error, and is not taken for an empty one."""
 
     def walk(self, path: str, maxdepth: int | None = None, topdown: bool = True, on_error: Any = None, **options: Any) -> Any:
-        return super().walk(path, maxdepth, topdown, _error_handler(on_error), **options)
+        return super().walk(path, maxdepth, topdown, error_handler(on_error), **options)
 
 
 def _check_no_skipped_links(sources: list[str]) -> None:
@@ -210,7 +191,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if detail:
             return [file_info(name, entries[name]) for name in sorted(entries)]
         if str(path).startswith("loggos://"):
-            return [_listed_name(name, entries[name]) for name in sorted(entries)]
+            return [listed_name(name, entries[name]) for name in sorted(entries)]
         return sorted(entries)
 
     def glob(self, path: str, maxdepth: int | None = None, **options: Any) -> Any:
@@ -224,7 +205,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         kinds = {"directory"} if str(path).endswith("/") else {"directory", "file"}
         if not options.get("withdirs", True):
             kinds.remove("directory")
-        matches = Glob(self, pattern, maxdepth, _error_handler(options.get("on_error"))).matches()
+        matches = Glob(self, pattern, maxdepth, error_handler(options.get("on_error"))).matches()
         found = {info["name"]: info for info in matches if info["type"] in kinds}
         return dict(sorted(found.items())) if options.get("detail") else sorted(found)
 
@@ -294,8 +275,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if maxdepth is not None:
             super().rm(path, recursive, maxdepth)
             return
-        for one in reversed(self._select(path)):
-            self.api.delete(one, recursive)
+        change_all(lambda one: self.api.delete(one, recursive), reversed(self._select(path)), str)
 
     def _select(self, paths: Any) -> list[str]:
         """Expand paths and glob patterns into the sorted paths to delete.
@@ -439,6 +419,34 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             return self.api.content(self._strip_protocol(path), start or 0, end)
         return b"".join(self.stream(path, start, end))
 
+    def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **options: Any) -> Any:
+        """Return a file's bytes, or for a list or pattern a dict of the bytes by path. Small files are read in batches."""
+        if recursive or options:
+            return super().cat(path, recursive, on_error, **options)
+        paths = self.expand_path(path)
+        if not isinstance(path, list) and paths == [self._strip_protocol(path)]:
+            return self.cat_file(paths[0])
+        contents = {}
+        for one, fetched in zip(paths, read_ahead(self.api, paths), strict=True):
+            if fetched is not None and fetched.content is not None:
+                contents[one] = fetched.content
+            else:
+                contents.update(super().cat([one], on_error=on_error))
+        return contents
+
+    def pipe(self, path: Any, value: Any = None, **options: Any) -> None:
+        """Write bytes to a file, or those of a dict to its paths. Small files are written concurrently, in no fixed order."""
+        if not isinstance(path, dict):
+            super().pipe(path, value, **options)
+            return
+
+        def write(target: str, data: bytes, _: Any) -> None:
+            self.pipe_file(target, data, **options)
+
+        files = [(self._strip_protocol(one), data) for one, data in path.items()]
+        writes = (Transfer("", one, len(data), partial(write, one, data)) for one, data in files)
+        run_transfers(writes, len(files), DEFAULT_CALLBACK)
+
     def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **options: Any) -> None:
         """Write bytes to a file. `mode` is "overwrite", "create" or "append"."""
         with self.open(path, _open_mode(mode), **options) as file:
@@ -476,13 +484,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """
         if maxdepth is not None and maxdepth < 1:
             raise ValueError("maxdepth must be at least 1")
-        for top, directories, files in super().walk(path, 1, True, _error_handler(on_error), **options):
-            if topdown:
-                yield top, directories, files
-            for name in directories if maxdepth != 1 else ():
-                yield from self.walk(posixpath.join(top, name), maxdepth and maxdepth - 1, topdown, on_error, **options)
-            if not topdown:
-                yield top, directories, files
+        yield from walk_trees(self, [path], maxdepth, topdown, error_handler(on_error), **options)
 
     def get_file(self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any) -> None:
         """Download one file to a local path or a file object. A local file appears completely or not at all."""
@@ -552,35 +554,6 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def delete_snapshot(self, path: str, name: str) -> None:
         """Delete a snapshot of a directory."""
         self.api.delete_snapshot(self._strip_protocol(path), name)
-
-
-def file_info(path: str, status: FileStatus) -> dict[str, Any]:
-    """Convert a FileStatus to fsspec's info dict. The access time is omitted, because caches treat any difference as a change."""
-    return {
-        "name": path,
-        "size": status["length"],
-        "type": status["type"].lower(),
-        "mtime": status["modificationTime"] / 1000,
-        "ino": status["fileId"],
-        "blocksize": status["blockSize"],
-        **{name: status[name] for name in ("owner", "group", "permission", "replication")},
-        **({"aclBit": True} if status.get("aclBit") else {}),
-        **({"s3_object": True} if "s3Object" in status else {}),
-    }
-
-
-def _error_handler(on_error: Any) -> Callable[[OSError], object]:
-    """Turn fsspec's `on_error` argument into a function that handles an error in listing a directory.
-
-    By default the function raises the error, unless the directory was merely deleted during the traversal.
-    """
-
-    def handle(error: OSError) -> None:
-        is_gone = isinstance(error, FileNotFoundError | NotADirectoryError)
-        if on_error == "raise" or (on_error is None and not is_gone):
-            raise error
-
-    return on_error if callable(on_error) else handle
 
 
 def _open_mode(mode: str) -> str:

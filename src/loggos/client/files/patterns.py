@@ -11,11 +11,12 @@ import os
 import posixpath
 import re
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 from fsspec.utils import glob_translate, other_paths
 
 from loggos.base.fs_glob import ANY_DEPTH, FileInfo, name_of
+from loggos.base.run_ahead import run_ahead
 from loggos.client.files.errors import os_error
 
 
@@ -39,6 +40,16 @@ def _final_slash(given: Any) -> str:
     return "/" if str(given).endswith("/") else ""
 
 
+class _Visit(NamedTuple):
+    """A file or directory, and the indexes of the pattern's components that its children may match. `**` makes several possible.
+
+    The index after the last component means that the entry itself matches.
+    """
+
+    info: FileInfo
+    positions: set[int]
+
+
 class Glob:
     """Matches a glob pattern one path component at a time, so that it lists only directories that can contain a match."""
 
@@ -53,9 +64,20 @@ class Glob:
         self._depth_max = self._parts.index(ANY_DEPTH) + maxdepth if maxdepth and ANY_DEPTH in self._parts else None
 
     def matches(self) -> Iterator[FileInfo]:
-        """Yield the info dict of each matching path."""
-        for root in self._read(lambda: [self._fs.info(self.root)]):
-            yield from self._visit(root, {0}, 0)
+        """Yield the info dict of each matching path, level by level."""
+        end = len(self._parts)
+        level = [_Visit(root, self._passing_any_depth(root, {0})) for root in self._read(lambda: [self._fs.info(self.root)])]
+        depth = 0
+        while level:
+            yield from (visit.info for visit in level if end in visit.positions)
+            if depth == self._depth_max:
+                return
+            unfinished = [_Visit(info, positions - {end}) for info, positions in level if info["type"] == "directory"]
+            level = []
+            for visit, wait in run_ahead(self._children, [each for each in unfinished if each.positions]):
+                children = [_Visit(child, self._following(child, visit.positions)) for child in self._read(wait)]
+                level += [child for child in children if child.positions]
+            depth += 1
 
     def _read(self, request: Callable[[], list[FileInfo]]) -> list[FileInfo]:
         try:
@@ -66,35 +88,30 @@ class Glob:
             self._on_error(error)
             return []
 
-    def _visit(self, info: FileInfo, positions: set[int], depth: int) -> Iterator[FileInfo]:
-        """Yield the matches at and below the file or directory `info`, which is `depth` levels below the search's root.
-
-        `positions` holds the indexes of the pattern's components that its children may match. `**` makes several possible.
-        """
-        end = len(self._parts)
-        is_directory = info["type"] == "directory"
+    def _passing_any_depth(self, info: FileInfo, positions: set[int]) -> set[int]:
+        """Add the positions that a directory reaches because `**` also matches no level at all."""
         for index, part in enumerate(self._parts):
-            if is_directory and part == ANY_DEPTH and index in positions:
+            if info["type"] == "directory" and part == ANY_DEPTH and index in positions:
                 positions.add(index + 1)
-        if end in positions:
-            yield info
-        remaining = positions - {end}
-        if not is_directory or not remaining or depth == self._depth_max:
-            return
-        for child in self._children(info["name"], {self._parts[index] for index in remaining}):
-            following = set()
-            for index in remaining:
-                if self._parts[index] == ANY_DEPTH:
-                    following |= {index, end} if index + 1 == end else {index}
-                elif self._expressions[index].match(name_of(child)):
-                    following.add(index + 1)
-            yield from self._visit(child, following, depth + 1)
+        return positions
 
-    def _children(self, directory: str, parts: set[str]) -> list[FileInfo]:
-        name, *others = parts
+    def _following(self, child: FileInfo, positions: set[int]) -> set[int]:
+        """Return the positions of an entry whose directory has `positions`."""
+        end = len(self._parts)
+        following = set()
+        for index in positions:
+            if self._parts[index] == ANY_DEPTH:
+                following |= {index, end} if index + 1 == end else {index}
+            elif self._expressions[index].match(name_of(child)):
+                following.add(index + 1)
+        return self._passing_any_depth(child, following)
+
+    def _children(self, visit: _Visit) -> list[FileInfo]:
+        directory = visit.info["name"]
+        name, *others = {self._parts[index] for index in visit.positions}
         if others or glob.has_magic(name):
-            return [info for info in self._read(lambda: self._fs.ls(directory, detail=True)) if info["name"] != directory]
-        return self._read(lambda: [self._fs.info(posixpath.join(directory, name))])
+            return [info for info in self._fs.ls(directory, detail=True) if info["name"] != directory]
+        return [self._fs.info(posixpath.join(directory, name))]
 
 
 def expand_paths(fs: Any, paths: Any, recursive: bool, maxdepth: int | None, literal: bool = False, **options: Any) -> list[str]:

@@ -10,12 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
-from functools import cache
-from threading import Lock
 from typing import Any, NamedTuple, Self
 
 from fsspec.callbacks import DEFAULT_CALLBACK
 
+from loggos.base.run_ahead import start
 from loggos.client.files.limits import IDLE_CONNECTIONS_MAX, PIECE_BYTES
 
 
@@ -34,25 +33,6 @@ class Transfer(NamedTuple):
 
 # The block of this context manager gets a progress callback, and raises the transfer's error.
 Watch = Callable[[Transfer], AbstractContextManager[Any]]
-
-
-def start[T](pool: ThreadPoolExecutor, work: Callable[[], T]) -> Callable[[], T]:
-    """Start `work` in a thread, and return a function that waits for its result.
-
-    A pool refuses work once the main thread has ended, as in an `atexit` handler, or if it cannot start a thread. The returned
-    function then does the work itself, unless another thread of the pool has done it.
-    """
-    lock = Lock()
-    result = cache(work)
-
-    def run_once() -> T:
-        with lock:
-            return result()
-
-    try:
-        return pool.submit(run_once).result
-    except RuntimeError:
-        return run_once
 
 
 class TransferQueue:
