@@ -1,7 +1,10 @@
 import json
+from contextlib import closing
 
 import pytest
 
+from loggos.jobs.ledger.cluster import ClusterBackend
+from loggos.testing import start_cluster
 from tests.fleet.running import running_fleet
 
 
@@ -28,3 +31,13 @@ def test_only_old_jobs_that_have_ended_are_pruned_and_their_output_stays(tmp_pat
         assert prune("--older-than", "0s", "--all-users")["deleted"] == planned["foreign"]
         assert json.loads(job("alice", "ls", "--json").stdout) == []
         assert {path.name for path in tmp_path.iterdir()} == {"in", "words", "alice", "bob", "good", "other"}
+
+
+@pytest.mark.slow
+def test_a_ledger_longer_than_one_multi_is_deleted_whole_and_its_neighbour_stays():
+    with start_cluster() as cluster, closing(ClusterBackend(cluster.hosts)) as backend:
+        for job, length in (("long", 250), ("kept", 1)):
+            assert all(backend.write(job, position, b"entry") for position in range(length))
+        backend.delete("long")
+        backend.delete("long")
+        assert backend.jobs() == ["kept"]

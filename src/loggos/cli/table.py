@@ -21,6 +21,7 @@ from loggos.analytics.tables.summary import describe
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.extras import require_extra
 from loggos.base.plurals import counted
+from loggos.base.run_ahead import run_ahead
 from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation, warn
@@ -185,9 +186,9 @@ def list_tables(cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = F
     tables = []
     with _connected(cluster) as client:
         pointers = Pointers(client)
-        for name in pointers.names():
+        for name, wait in run_ahead(lambda each: describe(pointers, pointers.get(each)), pointers.names()):
             try:
-                tables.append(describe(pointers, pointers.get(name)))
+                tables.append(wait())
             except (TableError, Refused, FileNotFoundError, PermissionError) as error:
                 warn(f"cannot read table {name}: {error}")
                 tables.append({"table": name})

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from loggos.base.plurals import counted
+from loggos.base.run_ahead import run_ahead
 from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.environment import export_job_cluster, export_jobs_directory
 from loggos.cli.escaping import escape_controls
@@ -103,9 +104,14 @@ def _summary(ledger: Ledger) -> dict[str, Any]:
 
 
 def _summaries(backend: LedgerBackend) -> list[dict[str, Any]]:
+    def summarize(job: str) -> dict[str, Any] | None:
+        ledger = Ledger(backend, job, is_trusted=False, has_key=False)
+        return _summary(ledger) if ledger.length else None
+
     with closing(backend):
-        ledgers = (Ledger(backend, job, is_trusted=False) for job in backend.jobs())
-        return [_summary(ledger) for ledger in ledgers if ledger.length]
+        if isinstance(backend, LocalBackend):
+            return list(filter(None, map(summarize, backend.jobs())))
+        return list(filter(None, [wait() for _, wait in run_ahead(summarize, backend.jobs())]))
 
 
 def list_jobs(cluster: ClusterChoice, as_json: bool) -> None:

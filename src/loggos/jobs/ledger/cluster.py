@@ -12,6 +12,7 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import batched
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,6 +22,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.protocol.states import KeeperState
 from kazoo.security import ACL, make_acl
 
+from loggos.base.run_ahead import run_ahead
 from loggos.base.task_identity import own_task, task_auth, task_ended_reason
 from loggos.jobs.limits import CLUSTER_TIMEOUT_S, POLL_INTERVAL_S
 from loggos.jobs.records import JobError
@@ -33,6 +35,7 @@ ROOT: Final = "/loggos/jobs"
 _LISTENERS: Final = "/zookeeper/config/listeners"
 _QUIET: Final = logging.Logger(__name__, logging.CRITICAL)
 _READ_BATCH_MAX: Final = 500  # reads in flight
+_DELETE_BATCH_MAX: Final = 200  # znodes that one multi deletes
 
 
 class LedgerAccessError(JobError):
@@ -88,7 +91,8 @@ class SessionBackend:
 
     def jobs(self) -> list[str]:
         """Return the ids of the stored jobs. On a secured cluster, those of other users are left out."""
-        return [job for job in self._children(ROOT) if self._profile is None or self._may_read(job)]
+        jobs = self._children(ROOT)
+        return jobs if self._profile is None else [job for job, may_read in run_ahead(self._may_read, jobs) if may_read()]
 
     def _may_read(self, job: str) -> bool:
         with suppress(LedgerAccessError, NoNodeError):
@@ -177,9 +181,17 @@ class SessionBackend:
     def delete(self, job: str) -> None:
         """Delete the znodes of a job's progress log, the last entry first, so that an interrupted deletion leaves a valid log."""
         names = sorted(self._children(f"{ROOT}/{job}"), key=lambda name: (len(name), name), reverse=True)
-        for path in [*[f"{ROOT}/{job}/{name}" for name in names], f"{ROOT}/{job}"]:
-            with suppress(NoNodeError):
-                self._call(self._client.delete_async, path)
+        for batch in batched([*[f"{ROOT}/{job}/{name}" for name in names], f"{ROOT}/{job}"], _DELETE_BATCH_MAX, strict=False):
+            if any(isinstance(result, KazooException) for result in self._call(self._delete_together, *batch)):
+                for path in batch:  # One is gone already, or else its own request reports why it stays.
+                    with suppress(NoNodeError):
+                        self._call(self._client.delete_async, path)
+
+    def _delete_together(self, *paths: str) -> Any:
+        transaction = self._client.transaction()
+        for path in paths:
+            transaction.delete(path)
+        return transaction.commit_async()
 
     def kafka_address(self) -> str:
         """Return the address of the cluster's Kafka listener. Raises JobError if it has none."""
