@@ -16,7 +16,7 @@ import sys
 import time
 from collections.abc import Iterable, Sequence
 from functools import lru_cache, partial
-from itertools import groupby, islice
+from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import InputError, OperationError
@@ -200,12 +200,20 @@ def print_search(
 
     `name` is a workload, or an application as "APP.". `wanted` and `select` come from `read_filter`.
     """
-    search = LogSearch(api, name, wanted, select=select, will_follow=is_following, of_requests=of_requests)
+    unprinted: list[Entry] = []
+
+    def flush() -> None:
+        printer.write(unprinted)
+        unprinted.clear()
+
+    search = LogSearch(api, name, wanted, select=select, will_follow=is_following, of_requests=of_requests, before_waiting=flush)
     is_bounded = lines is None and not wanted.since_us and sys.stdout.isatty()
     count = TERMINAL_LINES if is_bounded else lines
-    entries = search.entries() if count is None else iter(search.last(count))
-    while batch := list(islice(entries, 1 if printer.sums_losses else BATCH_ENTRIES)):
-        printer.write(batch)
+    for entry in search.entries() if count is None else search.last(count):
+        unprinted.append(entry)
+        if len(unprinted) == BATCH_ENTRIES:
+            flush()
+    flush()
     # An empty result may be due to a wrong task id, or to a workload that the cluster does not know. `is_cut` means that earlier
     # lines were found and left out. An application's name has been checked by the caller.
     may_be_misspelled = not search.is_cut and (wanted.task or not search.facts.is_known) and not name.endswith(".")

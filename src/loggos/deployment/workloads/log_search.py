@@ -62,17 +62,19 @@ class LogSearch:
     `select` filters each page further. Set `will_follow` if `follow` or `poll` will be called afterwards, as in `tail -f`.
     The first read then leaves out the entries that may still grow, such as a traceback that is being written.
     With `of_requests`, the entries are the lines of the proxies' access log for that name, and not its own output.
+    `before_waiting` is called before further pages are fetched, so that the caller can show what it has got so far.
     """
 
     def __init__(
         self, api: FleetClient, name: str, wanted: Filter, *, select: Select = list, will_follow: bool = False,
-        of_requests: bool = False,
+        of_requests: bool = False, before_waiting: Callable[[], object] = lambda: None,
     ) -> None:  # fmt: skip
         self._api = api
         self._endpoint = FLEET_SEARCH_REQUESTS if of_requests else FLEET_SEARCH_LOGS
         self._name = name
         self._filter = wanted
         self._select = select
+        self._before_waiting = before_waiting
         self._mode: Mode = "begin" if will_follow else "search"
         self._is_backward = False
         self._entries_max = 0  # of one page, or 0 for as many as the agent sends
@@ -261,6 +263,7 @@ class LogSearch:
             needs_page = source.is_awaited and not source.pages
             if needs_page and source.read is not None and self._can_serve(source.read):
                 due.append((source, source.read))
+        self._before_waiting()
         reply = self._call([read for _, read in due], self._filter, adds_nodes=False)
         for (source, read), (_, page) in zip(due, reply.pages, strict=True):
             self._receive(source, read, page)
