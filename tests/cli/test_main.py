@@ -214,7 +214,11 @@ def test_everyday_commands_start_without_the_slow_imports(module: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "words", ["--version", "status --cluster host:port", "znode ls / --profile absent", "up --nodes 8", "proxy --policy absent"]
+    "words",
+    [
+        *("--version", "status --cluster host:port", "znode ls / --profile absent", "up --nodes 8", "proxy --policy absent"),
+        *("fs ls / --profile absent", "fleet apply . --profile absent"),
+    ],
 )
 def test_simple_arguments_are_parsed_without_pydantic(words: str) -> None:
     command = [sys.executable, "-X", "importtime", "-m", "loggos", *words.split()]

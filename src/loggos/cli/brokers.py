@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -66,7 +67,9 @@ def brokers_of(cluster: ClusterChoice) -> str:
         return [each["addresses"]["kafka"] for each in registrations if "kafka" in each["addresses"]]
 
     def from_client_ports() -> list[str]:
-        nodes = [node_configuration(address, cluster.profile, STATUS_TIMEOUT_MS / 1000) for address in addresses]
+        read = partial(node_configuration, profile=cluster.profile, timeout_s=STATUS_TIMEOUT_MS / 1000)
+        with ThreadPoolExecutor(len(addresses)) as pool:  # each sign-in waits for the replicated log
+            nodes = list(pool.map(read, addresses))
         return [node["kafka"] for node in nodes if "kafka" in node and not node["kafka"].endswith(":0")]
 
     # An admin port lists all brokers, but may be unreachable. A secured one refuses most users, and audits each refusal.

@@ -83,18 +83,22 @@ YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmat
 
 def _convert_simple(parameter: Any, value: Any) -> Any:
     """Convert a valid value of a simple type. Raises ValueError for any other, which Typer must convert or reject."""
-    if parameter.nargs != 1:
-        raise ValueError(value)
-    if value is None and not parameter.required:
-        return None
-    if value is None or parameter.multiple:
-        raise ValueError(value)
     declared = parameter.type_descriptor
     info = declared.parameter_info
+    are_words = declared.annotation == list[str] and info.parser is None and isinstance(value, tuple | list)
+    if are_words and (value or not parameter.required):
+        return list(value)
+    if value is None and not parameter.required:
+        return None
+    if value is None or parameter.multiple or parameter.nargs != 1:
+        raise ValueError(value)
     if info.parser is not None:
         return info.parser(value)
     if type(value) is declared.annotation is str:
         return value
+    takes_any_path = declared.annotation is Path and info.file_okay and info.dir_okay and not (info.writable or info.resolve_path)
+    if takes_any_path and os.access(value, os.R_OK):
+        return Path(value)
     if declared.annotation is int and re.fullmatch("[0-9]+", str(value)):
         number = int(value)
         if (info.min is None or number >= info.min) and (info.max is None or number <= info.max):

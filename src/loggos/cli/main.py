@@ -207,8 +207,10 @@ def _words() -> list[str]:
 
 def _run(tools: Sequence[Command]) -> None:
     words = _words()
+    gc.disable()  # imports leave almost no garbage
     app = build_app(tools, words)
     gc.freeze()  # spares later garbage collections, and the one at exit, all imported objects
+    gc.enable()
     use_terminal_style(app)
     if not words:
         app.rich_markup_mode = None  # or Typer would assume that Rich has printed the help
