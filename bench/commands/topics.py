@@ -32,19 +32,19 @@ def _write_lines(path: Path, count: int) -> None:
             file.write(json.dumps(order) + "\n")
 
 
-def _kcat(cluster: Cluster, home: Path) -> list[str]:
+def kcat_command(brokers: str, profile: str, home: Path) -> list[str]:
     """Return the start of a command line with which kcat signs in."""
-    settings = librdkafka_settings(load_profile(cluster.profile))
+    settings = librdkafka_settings(load_profile(profile))
     (home / "ca.pem").write_text(settings.pop("ssl.ca.pem"))
     settings["ssl.ca.location"] = str(home / "ca.pem")
     (home / "kcat.conf").write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
-    return ["kcat", "-q", "-F", str(home / "kcat.conf"), "-b", cluster.kafka]
+    return ["kcat", "-q", "-F", str(home / "kcat.conf"), "-b", brokers]
 
 
 def _measure(cluster: Cluster, home: Path, repeats: int, result: report.BenchReport) -> None:
     lines = home / "lines"
     output = home / "output"
-    kcat = _kcat(cluster, home)
+    kcat = kcat_command(cluster.kafka, cluster.profile, home)
     where = ("--cluster", cluster.hosts, "--profile", cluster.profile)
     seconds: dict[str, dict[str, list[float]]] = {"topic send": defaultdict(list), "topic tail": defaultdict(list)}
     with Kafka(cluster.kafka, profile=load_profile(cluster.profile)) as admin:

@@ -36,7 +36,7 @@ PAGES: Final = (
 _TIMEOUT_S: Final = 60
 
 
-class _Browser:
+class Browser:
     """Requests pages as the console's script does."""
 
     def __init__(self, url: str, profile: Profile) -> None:
@@ -49,6 +49,7 @@ class _Browser:
         self._token = response["token"]
 
     def request(self, path: str, form: str | None = None) -> bytes:
+        """Return a page, or post a form. Raises ClusterError if the console shows a failure."""
         with closing(open_connection(self._address, self._context)) as connection:
             connection.sock.settimeout(_TIMEOUT_S)
             connection.request("POST" if form else "GET", path, form, {TOKEN_HEADER: self._token})
@@ -90,7 +91,7 @@ def _measure(
     with Kafka(cluster["nodes"][0]["kafka"], _TIMEOUT_S, profile) as kafka:
         for topic in kafka.any().ask("CreateTopics", {"topics": topics}).topics:
             raise_for_error(topic.error_code, f"cannot create {topic.name}", topic.error_message)
-    browser = _Browser(cluster["ui"], profile)
+    browser = Browser(cluster["ui"], profile)
     processes = [process for node in cluster["nodes"] for process in process_tree(node["pid"])]
     idle: list[float] = []
     busy: list[float] = []

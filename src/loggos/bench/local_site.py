@@ -88,16 +88,17 @@ class LocalSite:
         started = json.loads(up.stdout.readline() if up.stdout else "")
         self.nodes: list[dict[str, Any]] = started["nodes"]
         self.profile: str = started["profile"]
+        self.ui: str = started["ui"]  # the console's URL
         self._directory = directory
         self._python = python
         self._up = psutil.Process(up.pid)
         hosts = ",".join(node["zookeeper"] for node in self.nodes)
-        self._environment = environment | {"LOGGOS_CLUSTER": hosts, "LOGGOS_PROFILE": self.profile}
+        self.environment = environment | {"LOGGOS_CLUSTER": hosts, "LOGGOS_PROFILE": self.profile}
 
     def loggos(self, *words: str, check: bool = True) -> Any:
         """Run a `loggos` command on this cluster, and return its JSON. With `check`, a failure raises RuntimeError."""
         command = [self._python, "-m", "loggos", *words, "--json"]
-        done = subprocess.run(command, cwd=self._directory, env=self._environment, capture_output=True, check=False)
+        done = subprocess.run(command, cwd=self._directory, env=self.environment, capture_output=True, check=False)
         if check and done.returncode:
             raise RuntimeError(f"`loggos {' '.join(words)}` has failed: {done.stdout.decode()}{done.stderr.decode()}")
         return json.loads(done.stdout)
