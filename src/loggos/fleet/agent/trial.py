@@ -28,12 +28,12 @@ from loggos.fleet.rules.overlap import has_passed, held_back
 from loggos.fleet.rules.trials import (
     FINAL_MIN,
     can_fail_release,
-    healthy_ms,
     is_doubtful,
     is_strict,
     lone_failure,
     pace_failure,
     traffic_failure,
+    trial_ms,
 )
 from loggos.fleet.specs.workloads import READY_TCP
 from loggos.fleet.state.commands import EndTrial
@@ -97,6 +97,7 @@ class Trial:
         self._task = task
         self._health = health
         self._spec = machine.spec_of(task)
+        self._needed_s = trial_ms(machine, task) / 1000
         others = (each for each in machine.open_tasks_of(task.workload) if each.revision != task.revision)
         self._old = [each for each in others if each.is_active and each.port and not each.is_on_trial and not each.is_orphaned]
         old_count = max((machine.spec_of(each).count for each in self._old), default=0)
@@ -130,7 +131,7 @@ class Trial:
 
     async def run(self) -> str:
         """Return how the replica has failed, as the end of a sentence about it, or "" once it has passed."""
-        needed_s = healthy_ms(self._spec) / 1000
+        needed_s = self._needed_s
         steady_since_s = self._now_s()
         deadline_s = steady_since_s + needed_s + self._spec.timing.start_ms / 1000
         lapses = self._health.lapses

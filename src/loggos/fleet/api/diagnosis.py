@@ -15,7 +15,7 @@ from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.rules.constraints import admits
 from loggos.fleet.rules.outdated_secrets import OUTDATED_SECRET, describe_outdated, outdated_advice
-from loggos.fleet.rules.trials import CRASHED, healthy_ms
+from loggos.fleet.rules.trials import CRASHED
 from loggos.fleet.rules.volumes import empty_start_advice
 from loggos.fleet.runner.interface import DISK_LIMIT_EXCEEDED, VOLUME_MISSING
 from loggos.fleet.runner.missing_programs import missing_program
@@ -296,7 +296,7 @@ def _of_started_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iter
             what = "Unpacking its image, or starting." if spec.image else "Building an image."
         yield Finding("starting", what, is_problem=False, tasks=(task.id,))
     elif task.is_on_trial and task.is_ready:
-        what = f"On trial: it counts once it has stayed healthy for {healthy_ms(spec) / 1000:g} s."
+        what = f"On trial: it counts once it has stayed healthy for {rows.trials_ms[task.id] / 1000:g} s."
         yield Finding("on_trial", what, is_problem=False, tasks=(task.id,))
     if task.restarts and task.exit is not None:
         ending = _of_ending(spec, task, task.exit)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from loggos.fleet.agent.calls import allows
@@ -12,6 +12,7 @@ from loggos.fleet.choices.rules import choices_of, what_to_start
 from loggos.fleet.rules.constraints import is_open_to
 from loggos.fleet.rules.dependencies import leaving_users, why_unavailable
 from loggos.fleet.rules.outdated_secrets import Outdated, outdated_secrets
+from loggos.fleet.rules.trials import trial_ms
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.applications import is_release_command
 from loggos.fleet.state.choices import Choice
@@ -40,6 +41,7 @@ class WorkloadRows:
     started_as: str = ""  # if it is stopped: the argument of `loggos fleet start` that starts it, if there is one
     outdated: tuple[Outdated, ...] = ()
     is_paused: bool = False  # because the cluster has yielded to another one
+    trials_ms: Mapping[int, int] = field(default_factory=dict)  # for how long each task on trial must stay ready
 
     @property
     def name(self) -> str:
@@ -122,6 +124,7 @@ def rows_of(machine: FleetStateMachine, workload: Workload) -> WorkloadRows:
         started_as=what_to_start(machine, workload) if workload.is_stopped else "",
         outlasting=tuple(task.id for task in draining if leaving_users(machine, task)),
         outdated=tuple(outdated_secrets(machine, workload)),
+        trials_ms={task.id: trial_ms(machine, task) for task in machine.tasks_of(name) if task.is_on_trial},
     )
 
 

@@ -9,14 +9,16 @@ from dataclasses import dataclass
 from math import exp, lgamma
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.specs.workloads import READY_TCP, Kind, WorkloadSpec
 from loggos.fleet.state.applications import ReleaseState
 from loggos.fleet.state.table_rows import RolloutState, Task, Workload
+from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
 
 HEALTHY_MS: Final = 10_000
+FIRST_HEALTHY_MS: Final = 2_000  # of a first release that has answered requests; as long as the pause between readiness checks
 NO_TRIAL_MS: Final = 1  # how `healthy_after = 0` is stored
 CRASHED: Final = "crashed after it had become ready"
 
@@ -41,6 +43,28 @@ def healthy_ms(spec: WorkloadSpec) -> int:
         return 0
     default_ms = HEALTHY_MS if spec.application or spec.code or spec.image else 0
     return spec.timing.healthy_ms or default_ms
+
+
+def trial_ms(tables: FleetTables, task: Task) -> int:
+    """Return how long this replica must stay ready. A first release that has shown no fault gets a short trial.
+
+    Its services must all have answered a request. Otherwise staying up is the only evidence that the release works.
+    """
+    spec = tables.spec_of(task)
+    application = tables.applications.get(spec.application)
+    if application is None or application.good or application.current != 1:
+        return healthy_ms(spec)
+    members = (tables.revisions[member].spec for member in tables.releases[application.name, 1].members)
+    tried = [member for member in members if healthy_ms(member)]
+    has_evidence = all(not member.timing.healthy_ms and _answers_when_ready(member) for member in tried)
+    has_fault = any(each.restarts or each.trial_failure for member in tried for each in tables.tasks_of(member.name))
+    return FIRST_HEALTHY_MS if spec in tried and has_evidence and not has_fault else healthy_ms(spec)
+
+
+def _answers_when_ready(spec: WorkloadSpec) -> bool:
+    """Return whether a replica of an application becomes ready only by answering an HTTP request (agent/probes.py)."""
+    has_page = any(split_route(route).host for route in spec.routes)
+    return not spec.ready_command and (spec.ready.startswith("/") or (spec.ready == READY_TCP and has_page))
 
 
 def is_strict(spec: WorkloadSpec) -> bool:
