@@ -1,7 +1,7 @@
-"""Measures a newcomer's waits: from a clone to the README's first response, and a first `dev.py test` with its set-up.
+"""Measures a newcomer's waits: from a clone to the README's first response, its first `apply`, and a first `dev.py test`.
 
-The last commit and release 0.23.0 take turns. Each run has a fresh clone and empty caches of pip and uv, and follows the README
-of its own commit. It needs a package index, PostgreSQL, curl, the git history, and the default ports of `loggos up`.
+The last commit and an earlier one take turns. Each run has empty caches of pip and uv, and follows the README of its own commit.
+It needs a package index, PostgreSQL, curl, the git history, and the default ports of `loggos up`.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import argparse
 import os
 import re
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
@@ -18,7 +19,7 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from statistics import median
 from typing import Any, Final, NamedTuple
@@ -40,6 +41,8 @@ PORTS: Final = (2181, 8000)  # to which the README's commands connect
 NOT_INHERITED: Final = ("LOGGOS_", "PYTHON", "VIRTUAL_ENV")
 ERROR_CHARACTERS: Final = 2_000  # enough for pytest's summary
 TOTAL: Final = "total"
+CACHES: Final = ("PIP_CACHE_DIR", "UV_CACHE_DIR", "XDG_CACHE_HOME")
+DATA: Final = "loggos-data"  # where `loggos up` keeps the nodes, with their caches
 
 
 class StepFailedError(Exception):
@@ -58,7 +61,7 @@ def newcomer_variables(home: Path) -> dict[str, str]:
     (home / "bin").mkdir()
     (home / "bin/python3.14").symlink_to(Path(sys.executable).resolve())
     variables = {name: value for name, value in os.environ.items() if not name.startswith(NOT_INHERITED)}
-    caches = {name: str(home / name.lower()) for name in ("PIP_CACHE_DIR", "UV_CACHE_DIR", "XDG_CACHE_HOME")}
+    caches = {name: str(home / name.lower()) for name in CACHES}
     return variables | caches | {"PATH": f"{home / 'bin'}{os.pathsep}{variables['PATH']}"}
 
 
@@ -81,6 +84,13 @@ class Newcomer:
             output = done.stdout[-ERROR_CHARACTERS:] + done.stderr[-ERROR_CHARACTERS:]
             raise StepFailedError(f"`{command}` exited with {done.returncode}:\n{output}")
         return str(done.stdout)
+
+    def start_over(self) -> None:
+        """Delete the cluster, the caches and the times. The clone and its installation stay."""
+        for folder in (self.clone / DATA, *(Path(self._options["env"][name]) for name in CACHES)):
+            if folder.exists():
+                shutil.rmtree(folder)
+        self.seconds.clear()
 
     @contextmanager
     def cluster(self, command: str) -> Iterator[None]:
@@ -109,17 +119,28 @@ def require_free_ports() -> None:
             raise StepFailedError(f"the README needs port {port}: {error.strerror}. Stop the program that uses it.") from None
 
 
-def first_response(newcomer: Newcomer) -> None:
-    """Follow the README until its application responds."""
+def install(newcomer: Newcomer) -> None:
+    """Follow the README until Loggos is installed."""
     commands = first_commands((newcomer.clone / "README.md").read_text("utf-8"))
     newcomer.type(CREATE, commands[CREATE])
     newcomer.type(INSTALL, f"{ACTIVATE}; {commands[INSTALL]}")
+
+
+def deploy(newcomer: Newcomer) -> None:
+    """Follow the README from `loggos up` until its application responds."""
+    commands = first_commands((newcomer.clone / "README.md").read_text("utf-8"))
     require_free_ports()
     with newcomer.cluster(commands[UP]):
         newcomer.type(APPLY, f"{ACTIVATE}; {commands[APPLY]}")
         response = newcomer.type(VISIT, commands[VISIT])
     if not response.startswith(RESPONSE):
         raise StepFailedError(f"the application's response is {response!r}, and does not begin with {RESPONSE!r}")
+
+
+def first_response(newcomer: Newcomer) -> None:
+    """Follow the README until its application responds."""
+    install(newcomer)
+    deploy(newcomer)
 
 
 def first_test(newcomer: Newcomer) -> None:
@@ -129,43 +150,66 @@ def first_test(newcomer: Newcomer) -> None:
 
 
 class Figure(NamedTuple):
-    """What is timed, with its floor and its goal as shares of the release's time."""
+    """What is timed, with its floor and its goal as shares of the time that `phase` takes at the commit `against`.
+
+    With `set_up`, each commit has one clone for all rounds, in which that runs first. Otherwise each round has its own.
+    """
 
     title: str
     follow: Callable[[Newcomer], None]
     floor: float
     goal: float
+    against: str = GOALS_RELEASE
+    phase: str = TOTAL
+    rounds: int = 2
+    set_up: Callable[[Newcomer], None] | None = None
 
 
 FIGURES: Final = {
     "response": Figure("from a clone to the README's first response", first_response, 0.5, 0.25),
+    "apply": Figure("first apply against a4525bf9", deploy, 0.6, 0.3, "a4525bf9", APPLY, rounds=5, set_up=install),
     "test": Figure("a first `dev.py test`, with its set-up", first_test, 0.7, 0.5),
 }
+
+
+@contextmanager
+def newcomer_of(commit: str, home: Path) -> Iterator[Newcomer]:
+    """Yield a newcomer with a fresh clone, and delete the clone afterwards."""
+    with tempfile.TemporaryDirectory(dir=home, ignore_cleanup_errors=True) as folder:
+        yield Newcomer(commit, Path(folder))
 
 
 def measure(figure: Figure, commits: dict[str, str], home: Path, rounds: int) -> Samples:
     """Return the seconds of each phase and of the whole, for each commit."""
     samples: Samples = defaultdict(list)
-    for number in range(rounds):
-        for column in list(commits)[:: -1 if number % 2 else 1]:
-            with tempfile.TemporaryDirectory(dir=home, ignore_cleanup_errors=True) as folder:
-                newcomer = Newcomer(commits[column], Path(folder))
-                figure.follow(newcomer)
-            total_s = sum(newcomer.seconds.values())
-            print(f"{column}: {figure.title}: {total_s:.0f} s", file=sys.stderr)
-            for phase, seconds in (newcomer.seconds | {TOTAL: total_s}).items():
-                samples[phase, column].append(seconds)
+    kept: dict[str, Newcomer] = {}
+    with ExitStack() as stack:
+        if figure.set_up:
+            for column, commit in commits.items():
+                kept[column] = stack.enter_context(newcomer_of(commit, home))
+                figure.set_up(kept[column])
+        for number in range(rounds):
+            for column in list(commits)[:: -1 if number % 2 else 1]:
+                with nullcontext(kept[column]) if kept else newcomer_of(commits[column], home) as newcomer:
+                    if kept:
+                        newcomer.start_over()
+                        os.sync()  # A node syncs its file system, and would otherwise wait for the files of the set-up.
+                    figure.follow(newcomer)
+                seconds = newcomer.seconds | {TOTAL: sum(newcomer.seconds.values())}
+                print(f"{column}: {figure.title}: {seconds[figure.phase]:.1f} s", file=sys.stderr)
+                for phase, phase_s in seconds.items():
+                    samples[phase, column].append(phase_s)
     return samples
 
 
 def add_figure(result: report.BenchReport, figure: Figure, samples: Samples) -> None:
-    """Add a figure's phases and its share of the release's time to the report."""
-    ours = median(samples[TOTAL, THIS])
-    released = median(samples[TOTAL, GOALS_RELEASE])
-    share = f"a share of {ours / released:.2f}; floor {figure.floor}, goal {figure.goal}"
-    result.facts[figure.title] = f"{ours:.0f} s against {released:.0f} s, {share}"
-    result.tables.append(table_of(f"Seconds: {figure.title}", samples, (GOALS_RELEASE, THIS)))
-    if ours > figure.floor * released:
+    """Add a figure's phases and its share of the earlier commit's time to the report."""
+    ours = median(samples[figure.phase, THIS])
+    earlier = median(samples[figure.phase, figure.against])
+    share = f"a share of {ours / earlier:.2f}; floor {figure.floor}, goal {figure.goal}"
+    result.facts[figure.title] = f"{ours:.1f} s against {earlier:.1f} s, {share}"
+    result.tables.append(table_of(f"Seconds: {figure.title}", samples, (figure.against, THIS)))
+    if ours > figure.floor * earlier:
         result.problems.append(f"{figure.title}: the floor is missed")
 
 
@@ -173,23 +217,25 @@ def main() -> int:
     """Run the rounds."""
     parser = argparse.ArgumentParser(prog="python -m bench.first_run", description=__doc__)
     parser.add_argument("--only", choices=FIGURES, help="measure only this figure")
-    parser.add_argument("--rounds", type=int, default=2, help="runs of each commit")
+    parser.add_argument("--rounds", type=int, help="runs of each commit [default: 5 for apply, and otherwise 2]")
     parser.add_argument("--data", type=Path, help="where the clones and their caches are kept")
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     given = parser.parse_args()
-    if given.rounds < 1:
+    if given.rounds is not None and given.rounds < 1:
         parser.error("--rounds must be at least 1")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
-    result = report.BenchReport("A newcomer's first run, with empty caches")
+    part = f": {FIGURES[given.only].title}" if given.only else ""
+    result = report.BenchReport(f"A newcomer's first run, with empty caches{part}")
     head = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True).strip()
     with workspace.directory(given.data, result) as home:
         for name in [given.only] if given.only else FIGURES:
+            figure = FIGURES[name]
             try:
-                samples = measure(FIGURES[name], {GOALS_RELEASE: GOALS_RELEASE, THIS: head}, home, given.rounds)
+                samples = measure(figure, {figure.against: figure.against, THIS: head}, home, given.rounds or figure.rounds)
             except StepFailedError as error:
-                result.problems.append(f"{FIGURES[name].title}: {error}")
+                result.problems.append(f"{figure.title}: {error}")
             else:
-                add_figure(result, FIGURES[name], samples)
+                add_figure(result, figure, samples)
     return report.conclude(result, given.record, parser.prog)
 
 
