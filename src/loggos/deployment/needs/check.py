@@ -6,8 +6,10 @@ as one of an earlier release, refuses nothing: the result has a warning that its
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from loggos.base.errors import LoggosError
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
     from loggos.operations.code_store import CodeStore
 
 LOCK_BYTES_MAX: Final = 16 << 20  # far more than the hashes of a thousand packages
+HEAD_START_S: Final = 1.0  # of the first node that asks a package index
 TRANSFER_S: Final = 1.0  # for a request and its reply, beyond the examination
 
 
@@ -102,17 +105,40 @@ class NeedsCheck:
         return await self._agent.env.loop.run_in_executor(None, _locked_python, archive)
 
     async def _ask(self, demands: Sequence[Demand]) -> Submission:
+        of_index = [demand for demand in demands if isinstance(demand.need, DatabaseTools)]
+        others = [demand for demand in demands if demand not in of_index]
+        results = await asyncio.gather(self._ask_all(others), *map(self._ask_until_met, of_index))
+        refusals = tuple(refusal for result in results for refusal in result.refusals)
+        warnings = dict.fromkeys(warning for result in results for warning in result.warnings)
+        return Submission(refusals=refusals, warnings=tuple(warnings))
+
+    async def _ask_all(self, demands: Sequence[Demand]) -> Submission:
         if not demands:
             return Submission()
+        return judge(demands, *await ask_all(self._agent, partial(self._examine, demands)))
+
+    async def _ask_until_met(self, demand: Demand) -> Submission:
+        """Ask about a shared need until one node has it. The first node starts early, which usually spares the others."""
 
         async def ask(node: int) -> dict[Need, Examination]:
-            needs = list(dict.fromkeys(demand.need for demand in demands if node in demand.nodes))
-            if not needs:
-                return {}
-            results = await self._agent.ask(node, EXAMINE, needs, list[Examination], limit_s(needs) + TRANSFER_S)
-            return dict(zip(needs, results, strict=True))
+            if node in demand.nodes[1:]:
+                await asyncio.sleep(HEAD_START_S)
+            reply = await self._examine([demand], node)
+            if any(not (result.lacks or result.unknown) for result in reply.values()) and not waiting.expired():
+                waiting.reschedule(0)
+            return reply
 
-        return judge(demands, *await ask_all(self._agent, ask))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as waiting:
+                return judge([demand], *await ask_all(self._agent, ask))
+        return Submission()
+
+    async def _examine(self, demands: Sequence[Demand], node: int) -> dict[Need, Examination]:
+        needs = list(dict.fromkeys(demand.need for demand in demands if node in demand.nodes))
+        if not needs:
+            return {}
+        results = await self._agent.ask(node, EXAMINE, needs, list[Examination], limit_s(needs) + TRANSFER_S)
+        return dict(zip(needs, results, strict=True))
 
 
 def _locked_python(archive: Path) -> tuple[str, ...]:
