@@ -12,6 +12,7 @@ from typing import Final
 
 from loggos.base.errors import LoggosError
 from loggos.fleet.managed.registry import BUILT_IN, managed_of
+from loggos.fleet.rules.early_installs import is_early_install
 from loggos.fleet.runner.arguments import expand
 from loggos.fleet.runner.interface import Launch, Priority
 from loggos.fleet.runner.settings import APPLICATION_PREFIX, HANG_MS, JOBS_PREFIX, TASKS_ACCOUNT, WORKLOADS_PREFIX
@@ -69,7 +70,8 @@ def priority_of(spec: WorkloadSpec) -> Priority:
     if re.fullmatch(TRIAL.format(node=r"\d+"), spec.name):
         return "critical"
     is_interactive = spec.session is not None and not spec.session.is_drill
-    return "service" if spec.kind is Kind.SERVICE or is_interactive or is_release_command(spec) else "batch"
+    is_awaited = is_release_command(spec) or is_early_install(spec)
+    return "service" if spec.kind is Kind.SERVICE or is_interactive or is_awaited else "batch"
 
 
 def first_launch(

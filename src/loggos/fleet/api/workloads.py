@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import zlib
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
 
+from loggos.base.errors import LoggosError
+from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.agent.calls import Routes, allows, commit, require, require_submit
 from loggos.fleet.agent.holds import holds_of
 from loggos.fleet.agent.schedules import check_cron, next_due
@@ -78,6 +81,7 @@ from loggos.fleet.managed.registry import BUILT_IN, is_database
 from loggos.fleet.proxy.needed import missing_proxy
 from loggos.fleet.proxy.origins import Entrance, entrance_at
 from loggos.fleet.rules.buckets import public_changes
+from loggos.fleet.rules.early_installs import early_installs
 from loggos.fleet.rules.projects import is_same_project, merged
 from loggos.fleet.rules.releases import declared_replicas, left_out, needs_command, owned_names, owners_term
 from loggos.fleet.rules.route_owners import site_owners
@@ -305,6 +309,9 @@ class WorkloadApi:
         if release := machine.releases.get((application, number)):
             changing = {each.name for each in applied if each.action in ("created", "updated")}
             revisions |= {name: revision for name, revision in release.members if name in changing}
+            for spec in early_installs(machine, release):
+                with suppress(CommandRejectedError, LoggosError):  # It only saves time, and the release has been stored.
+                    await commit(self._context, Apply((spec,), user=command.user))
         applied = tuple(msgspec.structs.replace(each, revision=revisions.get(each.name, each.revision)) for each in applied)
         return msgspec.structs.replace(submission, workloads=applied, release=number if application else 0)
 
