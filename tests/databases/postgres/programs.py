@@ -7,11 +7,11 @@ import sys
 import tempfile
 from pathlib import Path
 
-from loggos.databases.postgres.environment import REQUIREMENTS
+from loggos.databases.postgres.environment import KEPT_FOLDERS, REQUIREMENTS
 from loggos.fleet.code.archive import LOCK_NAME, file_digest
 from loggos.fleet.code.cache import COMPLETE, exclusively
 from loggos.fleet.code.environments import Environments
-from loggos.fleet.code.installation import build_environment
+from loggos.fleet.code.installation import build_environment, trim_packages
 from loggos.fleet.code.installer import index_settings
 from loggos.fleet.code.stored import _relocate_scripts
 from loggos.fleet.runner.layout import Layout
@@ -38,6 +38,7 @@ def installed_environment() -> Path:
         with tempfile.TemporaryDirectory() as scratch:
             shutil.copy(REQUIREMENTS, Path(scratch, LOCK_NAME))
             build_environment(path, Path(scratch), {**index_settings(os.environ), "UV_COMPILE_BYTECODE": "1"}, print)
+        trim_packages(path, KEPT_FOLDERS)
 
     return Environments(Path(sys.prefix, "database-environments")).ensure(file_digest(REQUIREMENTS), build)
 

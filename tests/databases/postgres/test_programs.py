@@ -1,8 +1,10 @@
-"""What a removed package leaves behind hides no PostgreSQL that is installed."""
+"""Finding PostgreSQL's programs, whatever a removed package has left behind, and the pg_isready that Patroni gets."""
+
+import subprocess
 
 import pytest
 
-from loggos.databases.postgres.instance.programs import installed_versions
+from loggos.databases.postgres.instance.programs import installed_versions, write_patient_isready
 
 
 def server_in(folder):
@@ -31,3 +33,16 @@ def test_a_program_that_does_not_run_is_ignored_and_logged(tmp_path, installed, 
     server.chmod(mode)
     assert installed_versions(tmp_path) == installed
     assert f"ignoring {server}" in caplog.text
+
+
+@pytest.mark.slow
+def test_only_the_first_pg_isready_waits_for_the_server(tmp_path):
+    programs = tmp_path / "it's bin"
+    programs.mkdir()
+    calls = tmp_path / "calls"
+    # Only its third call succeeds.
+    (programs / "pg_isready").write_text(f'#!/bin/sh\necho "$@" >> {calls}; [ $(wc -l < {calls}) -eq 3 ] || exit 2\n')
+    (programs / "pg_isready").chmod(0o755)
+    script = write_patient_isready(programs, tmp_path)
+    assert [subprocess.call([script, "-p", "1"]) for _ in range(2)] == [0, 2]
+    assert calls.read_text().splitlines() == [*["-q -p 1"] * 3, "-p 1"]

@@ -221,6 +221,29 @@ class Database:
             return env.run(follow())
 
 
+@pytest.mark.parametrize(("elected_s", "delay_s"), [(5.05, 0.2), (25.05, 1)])
+def test_a_database_that_has_just_started_is_soon_seen_as_the_primary(elected_s, delay_s):
+    database = Database(is_primary=False)
+    database.failing.add("/ready")
+
+    async def follow():
+        health = HealthCheck(database, {"": 80}, lambda: None, False, "", is_database=True)
+        loops = asyncio.gather(
+            health.follow_readiness(database.CHECKS, load_with(Outcomes)), health.follow_primary(database.CHECKS.primary)
+        )
+        began_s = now_s()
+        asyncio.get_running_loop().call_later(elected_s, database.failing.clear)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(loops, elected_s + delay_s)
+        assert health.is_ready and health.is_primary
+        for target in "/ready", "/primary":
+            *_, before_s, last_s = (each for each in database.times_s[target] if each < began_s + elected_s)
+            assert last_s - before_s == pytest.approx(delay_s, abs=0.01)
+
+    with SimEnvironment(1) as env:
+        env.run(follow())
+
+
 def test_a_standby_rests_until_its_primary_is_missing():
     calm, later = Database(is_primary=False).after(lambda health: health.set_may_be_promoted(True))
     assert calm == {"/ready": 30, "/live": 10, "/primary": 10}

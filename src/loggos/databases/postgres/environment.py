@@ -16,6 +16,8 @@ from loggos.fleet.specs.workloads import Code
 REQUIREMENTS: Final = Path(__file__).with_name("requirements.txt")
 # The start of that file's digest in every release. A database keeps running in its environment when Loggos is upgraded.
 LOCK_PREFIXES: Final = ("c5555b04a9d97efc0e8a8dd9", "cb9fbb508615d09be45beaad")
+# botocore describes every service of AWS, which is 3,000 of the environment's 3,800 files. Barman uses only S3.
+KEPT_FOLDERS: Final = {"botocore/data": ("s3",)}
 
 
 def provide_code(downloads: Path) -> Code:

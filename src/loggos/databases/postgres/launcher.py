@@ -37,7 +37,7 @@ from loggos.databases.postgres.instance.instance import Instance
 from loggos.databases.postgres.instance.keeper import PATRONI_FILE, Keeper
 from loggos.databases.postgres.instance.modules import Extensions
 from loggos.databases.postgres.instance.postmaster import end_clients, ending_clients, hasten_promotion, remove_stale_lock
-from loggos.databases.postgres.instance.programs import DatabaseError, run
+from loggos.databases.postgres.instance.programs import DatabaseError, run, write_patient_isready
 from loggos.databases.postgres.instance.upkeep import Upkeep
 from loggos.databases.postgres.slots.threads import start_slot_threads
 from loggos.databases.postgres.upgrades.upgrader import Upgrader
@@ -143,7 +143,9 @@ def _start_patroni(instance: Instance, profile: Profile | None) -> subprocess.Po
         Path(authorities).write_text(profile.ca)
         zookeeper |= {"use_ssl": True, "cacert": authorities, "auth_data": {"digest": f"{profile.user}:{profile.secret}"}}
         variables |= {"SSL_CERT_FILE": authorities, "SSL_CERT_DIR": os.devnull}  # kazoo would accept any public certificate
-    PATRONI_FILE.write_text(json.dumps(local_configuration(instance, zookeeper), ensure_ascii=False))
+    configuration = local_configuration(instance, zookeeper)
+    configuration["postgresql"]["bin_name"] = {"pg_isready": str(write_patient_isready(instance.bin, Path.cwd()))}
+    PATRONI_FILE.write_text(json.dumps(configuration, ensure_ascii=False))
     return subprocess.Popen([sys.executable, "-m", "patroni", PATRONI_FILE], env=variables, stderr=subprocess.PIPE)
 
 

@@ -99,6 +99,7 @@ class CodeStep:
             registries=registry_settings(self._variables) if spec.build else {},
             downloads=str(self._layout.cache / CACHES / spec.application) if spec.application and spec.code else "",
             installer=self._installer_variables() if code.lock else {},
+            kept_folders=environment_part(managed).KEPT_FOLDERS if managed.has_environment else {},
             python_path=launch.environment.get("PYTHONPATH", ""),
             build=spec.build,
             build_inputs=spec.build_inputs,

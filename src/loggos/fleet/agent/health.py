@@ -26,6 +26,8 @@ UNREADY_PAUSE_S: Final = 1.0
 READY_PAUSE_S: Final = 2.0
 COMMAND_PAUSE_S: Final = 10.0  # in its place for a command, which costs far more than a request
 PRIMARY_PAUSE_S: Final = 1.0
+ELECTION_PAUSE_S: Final = 0.2  # the longest pause of a starting database without a primary, for which its clients wait
+ELECTION_S: Final = 20.0  # after a start, for which that pause applies
 CALM_PAUSE_S: Final = 6.0  # between the checks that rest
 LATE_S: Final = 0.5  # after which a check that has no answer yet ends the rest of the others
 FAILURES_MAX: Final = 3  # probes in a row that a task must fail to be unpublished, or to count as hung
@@ -75,6 +77,7 @@ class HealthCheck:
         self._patient_checks: list[PatientCheck] = []
         self._is_database = is_database
         self._may_be_promoted = True
+        self._election_until_s = asyncio.get_running_loop().time() + ELECTION_S if is_database and not is_ready else 0.0
         self._running = 0  # checks
         self._stirred = asyncio.Event()  # pulses to end the rests
 
@@ -85,6 +88,10 @@ class HealthCheck:
     @property
     def _is_calm(self) -> bool:
         return self._is_database and self.is_ready and not self.is_failing
+
+    @property
+    def _awaits_election(self) -> bool:
+        return self._may_be_promoted and self.lapses == 0 and asyncio.get_running_loop().time() < self._election_until_s
 
     def set_may_be_promoted(self, may_be_promoted: bool) -> None:
         """Record whether the service lacks a primary that responds. A standby's checks do not rest then."""
@@ -120,7 +127,12 @@ class HealthCheck:
                 if not self.is_ready:
                     patient.stop()
                 pause_s = UNREADY_PAUSE_S if self.is_ready else min(pause_s * PAUSE_GROWTH, UNREADY_PAUSE_S)
-                await (asyncio.sleep(pause_s) if problem else self._pause(_ready_pause_s(checks.ready), rests=self.is_primary))
+                if not problem:
+                    await self._pause(_ready_pause_s(checks.ready), rests=self.is_primary)
+                elif self._awaits_election and not self.is_ready:
+                    await asyncio.sleep(min(pause_s, ELECTION_PAUSE_S))
+                else:
+                    await asyncio.sleep(pause_s)
 
     async def follow_liveness(self, check: Check, start_s: float, load: Load) -> None:
         """Check the task until cancelled. Failures count once it has been both ready and live, or after `start_s`."""
@@ -154,7 +166,10 @@ class HealthCheck:
                 self.is_primary = is_primary
                 self._stir()
                 self._on_change()
-            await self._pause(PRIMARY_PAUSE_S, rests=not is_primary and not self._may_be_promoted)
+            if self._awaits_election and not is_primary:
+                await asyncio.sleep(ELECTION_PAUSE_S)
+            else:
+                await self._pause(PRIMARY_PAUSE_S, rests=not is_primary and not self._may_be_promoted)
 
     async def _pause(self, period_s: float, *, rests: bool) -> None:
         """Wait for a check's next turn. It rests only if the task is a calm database."""

@@ -6,7 +6,7 @@ describes one part. `Host` is what the agent passes to their functions.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 if TYPE_CHECKING:
@@ -44,6 +44,10 @@ class EnvironmentPart(Protocol):
     @property
     def LOCK_PREFIXES(self) -> tuple[str, ...]:
         """Identifies the Python environments that a node must keep: the prefixes of the digests of their lock files."""
+
+    @property
+    def KEPT_FOLDERS(self) -> Mapping[str, Sequence[str]]:
+        """The folders of installed packages in which the programs need only some subfolders, with the names of those."""
 
     @property
     def REQUIREMENTS(self) -> Path:

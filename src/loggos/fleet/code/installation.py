@@ -6,6 +6,7 @@ import os
 import platform
 import re
 import shlex
+import shutil
 import site
 import sys
 import sysconfig
@@ -71,6 +72,14 @@ def build_environment(
     for packages in path.glob("lib/*/site-packages"):
         if not any(packages.glob("loggos-*.dist-info")):
             (packages / "loggos.py").write_text(f"raise ModuleNotFoundError({_NO_LOGGOS!r}, name='loggos')\n")
+
+
+def trim_packages(path: Path, kept_folders: Mapping[str, Sequence[str]]) -> None:
+    """In each of these folders of an environment's packages, delete the subfolders other than the named ones."""
+    for folder, kept in kept_folders.items():
+        for subfolder in list((packages_of(path) / folder).glob("*/")):
+            if subfolder.name not in kept:
+                shutil.rmtree(subfolder)
 
 
 def _install(path: Path, lock: Lock, uv: Uv, log: Callable[[str], None], is_vendored: bool) -> None:

@@ -65,7 +65,7 @@ def _ensure_environment(archive: IO[bytes], request: Request, root: Path, lock: 
     from loggos.fleet.code.stored import Stored
 
     def build(path: Path) -> None:
-        from loggos.fleet.code.installation import build_environment
+        from loggos.fleet.code.installation import build_environment, trim_packages
 
         with tempfile.TemporaryDirectory() as scratch:
             unpack(archive, Path(scratch), lambda _: True)
@@ -75,6 +75,7 @@ def _ensure_environment(archive: IO[bytes], request: Request, root: Path, lock: 
             variables = {**os.environ, **request.installer, **credentials}
             restore = lambda: bool(request.agent) and stored.restore_packages(path, lock)
             build_environment(path, Path(scratch), variables, _log, cache=cache, restore=restore)
+            trim_packages(path, request.kept_folders)
 
     stored = Stored(request, _log)
     cache = Path(request.downloads, "uv") if request.downloads else None

@@ -18,6 +18,7 @@ class Request(NamedTuple):
     """The settings for one task's preparation."""
 
     installer: Mapping[str, str] = {}  # the node's variables for uv, which no command of the workload gets
+    kept_folders: Mapping[str, Sequence[str]] = {}  # the only subfolders that stay in these folders of installed packages
     registries: Mapping[str, str] = {}  # the node's variables for npm and Go, which only the build command gets
     python_path: str = ""  # the task's $PYTHONPATH; `prepare` itself runs with the node's
     build: Sequence[str] = ()

@@ -43,6 +43,8 @@ _SEGMENT_END: Final = SEGMENT_BYTES.to_bytes(4, "little")
 _FRAME_BYTES_MAX: Final = 80_000  # No frame of Snappy's framing format is longer.
 _FRAME_BYTES_MIN: Final = 9  # a header, a checksum, and one byte of data
 _FRAME_HEADER_BYTES: Final = 4
+# From Python 3.14 on, each of Barman's workers would import boto3 again. Python has no variable for this setting.
+_FORK_WORKERS: Final = "import multiprocessing\nmultiprocessing.set_start_method('fork')\n"
 _MANIFEST: Final = "contents.json"
 # These two files are in the launcher's working directory. The program is a copy of archive_command.py.
 UPLOAD_SOCKET: Final = "upload.sock"
@@ -345,6 +347,9 @@ class Archive:
         variables = {**self._variables, **login, "TMPDIR": short, "TZ": "UTC"}
         # The output goes to a file, because the workers of a killed Barman would keep a pipe open.
         with tempfile.TemporaryDirectory() as scratch, tempfile.TemporaryFile("w+", errors="replace") as output:
+            if sys.platform == "linux":
+                Path(scratch, "sitecustomize.py").write_text(_FORK_WORKERS)
+                variables["PYTHONPATH"] = os.pathsep.join(filter(None, (scratch, variables.get("PYTHONPATH"))))
             if code := subprocess.call(command, env=variables, cwd=scratch, stdout=output, stderr=output):
                 output.seek(0)
                 raise DatabaseError(f"{command[0]} failed: {last_error(output.read()) or f'exit code {code}'}")

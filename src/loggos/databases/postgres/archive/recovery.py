@@ -257,7 +257,7 @@ def running(instance: Instance, directory: Path, settings: dict[str, str]) -> It
             while not _is_ready(directory):
                 if server.poll() is not None:
                     raise DatabaseError(f"PostgreSQL has stopped: {last_error(_LOG.read_text(errors='replace'))}")
-                time.sleep(0.1)
+                time.sleep(0.02)
             yield
         finally:
             server.send_signal(signal.SIGINT)

@@ -18,6 +18,7 @@ import os
 import shutil
 import sys
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -36,6 +37,7 @@ from loggos.databases.postgres.instance.generation_record import Generation
 from loggos.databases.postgres.instance.generations import Generations
 from loggos.databases.postgres.instance.instance import Instance
 from loggos.databases.postgres.instance.modules import create_extensions, module_warnings, modules_of, with_installed_modules
+from loggos.databases.postgres.instance.postmaster import hastening_backup
 from loggos.databases.postgres.instance.programs import DatabaseError, run
 from loggos.fleet.managed.archive_status import STATUS_ZNODE, utc_text
 from loggos.fleet.managed.postgres.names import (
@@ -89,7 +91,11 @@ def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[s
         archive.abandon(range(generation.founded + 1, generation.number))
     elif generation.is_copy:
         _suspend(instance, staging, publish)
-    failures = first_backup(instance, archive, staging)
+    with ThreadPoolExecutor() as threads:
+        # initdb has left its files unsynced. The server syncs those that it changes meanwhile.
+        syncing = threads.submit(run, [instance.bin / "initdb", "--sync-only", staging])
+        failures = first_backup(instance, archive, staging)
+        syncing.result()
     if not zookeeper.retry(generations.hold, generation.number):
         raise DatabaseError("another replica has created the database meanwhile")
     staging.rename(instance.data)
@@ -114,7 +120,8 @@ def first_backup(instance: Instance, archive: Archive, directory: Path) -> dict[
         failures = create_extensions(instance.server, instance.postgres.extensions)
         if required := {name: reason for name, reason in failures.items() if name in instance.added_modules}:
             raise DatabaseError(module_warnings(instance, required)[0])
-        archive.back_up(int(instance.scope), instance.server.libpq("postgres"))
+        with hastening_backup(directory):
+            archive.back_up(int(instance.scope), instance.server.libpq("postgres"))
     return failures
 
 
@@ -203,8 +210,8 @@ def initdb(programs: Path, directory: Path, *options: str) -> None:
 
 
 def initialize(instance: Instance, directory: Path) -> None:
-    """Run initdb, and create the roles and the application's database. Raises DatabaseError."""
-    initdb(instance.bin, directory)
+    """Run initdb, and create the roles and the application's database. The caller syncs the files. Raises DatabaseError."""
+    initdb(instance.bin, directory, "--no-sync")
     roles = f"CREATE ROLE {REPLICATOR} LOGIN REPLICATION;\nCREATE ROLE {OWNER} LOGIN;\n"
     # The server's TCP timeout is meant for frozen standbys, but would also disconnect a client that pauses while it reads.
     roles += f"ALTER ROLE {OWNER} SET tcp_user_timeout = 0;\n"

@@ -19,6 +19,7 @@ from loggos.databases.postgres.archive.wal import SEGMENT_BYTES
 from loggos.fleet.managed.postgres.names import REPLICATOR
 
 END_CLIENTS_S: Final = 0.25  # between the calls of `end_clients` during a planned stop
+BACKUP_CHECK_S: Final = 0.05
 _LOCK_FILE: Final = "postmaster.pid"
 _RECOVERY_TITLE: Final = re.compile(r"postgres: .*startup +(waiting for|recovering) ([0-9A-F]{24})")
 # A process that serves a connection has its peer's host and port in its title. The standbys must receive the last WAL.
@@ -52,6 +53,30 @@ def hasten_promotion(data: Path) -> None:
             postmaster = psutil.Process(int((data / _LOCK_FILE).read_bytes().partition(b"\n")[0]))
             if data.samefile(postmaster.cwd()):
                 postmaster.send_signal(signal.SIGUSR1)
+
+
+@contextmanager
+def hastening_backup(data: Path) -> Iterator[None]:
+    """Wake the server once a base backup's WAL is archived. The backup waits for that, but checks only once a second."""
+    is_over = Event()
+    statuses = data / "pg_wal/archive_status"
+
+    def wake() -> None:
+        while not is_over.wait(BACKUP_CHECK_S):
+            with suppress(OSError, ValueError):
+                names = set(os.listdir(statuses)) - earlier
+                if any(name.endswith(".backup.done") for name in names) and not any(name.endswith(".ready") for name in names):
+                    os.kill(int((data / _LOCK_FILE).read_bytes().partition(b"\n")[0]), signal.SIGHUP)
+                    return
+
+    earlier = set(os.listdir(statuses))
+    waker = Thread(target=wake, daemon=True)
+    waker.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        waker.join()
 
 
 def end_clients(data: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import re
+import shlex
 import subprocess
 from collections.abc import Mapping, Sequence
 from functools import cache
@@ -19,6 +20,13 @@ from loggos.fleet.managed.postgres.rules import VERSION_MIN
 _VERSIONED: Final = ("usr/lib/postgresql/*", "usr/pgsql-*", "opt/homebrew/opt/postgresql@*", "usr/local/opt/postgresql@*")
 _UNVERSIONED: Final = ("usr", "usr/local", "usr/local/pgsql")
 _VERSION_S: Final = 60  # for `postgres --version`, which takes milliseconds unless the program is broken
+_PATIENT_ISREADY: Final = """#!/bin/sh
+if [ -e "$0.first" ]; then
+    rm -f "$0.first"
+    for attempt in 1 2 3 4 5 6 7 8 9 10; do sleep 0.05; {program} -q "$@" && exit 0; done
+fi
+exec {program} "$@"
+"""
 
 logger = logging.getLogger("loggos.postgres")
 
@@ -43,6 +51,19 @@ def run(command: Sequence[str | Path], text: str = "", env: Mapping[str, str] | 
     if done.returncode:
         raise DatabaseError(f"{name} failed: {' '.join(done.stderr.decode(errors='replace').split())}")
     return done.stdout.decode(errors="replace").strip()
+
+
+def write_patient_isready(programs: Path, folder: Path) -> Path:
+    """Write a pg_isready whose first call waits half a second for the server to start, and return its path.
+
+    Patroni calls pg_isready a moment after it has started PostgreSQL, and then sleeps for a second, although a start usually
+    takes a twentieth of that. Later calls do not wait, because they may precede a fail-over.
+    """
+    script = folder / "pg_isready"
+    script.write_text(_PATIENT_ISREADY.format(program=shlex.quote(str(programs / "pg_isready"))))
+    script.chmod(0o700)
+    script.with_suffix(".first").touch()
+    return script
 
 
 def installed_versions(root: Path = Path("/")) -> dict[int, Path]:
