@@ -124,7 +124,7 @@ def rows_of(machine: FleetStateMachine, workload: Workload) -> WorkloadRows:
         started_as=what_to_start(machine, workload) if workload.is_stopped else "",
         outlasting=tuple(task.id for task in draining if leaving_users(machine, task)),
         outdated=tuple(outdated_secrets(machine, workload)),
-        trials_ms={task.id: trial_ms(machine, task) for task in machine.tasks_of(name) if task.is_on_trial},
+        trials_ms={task.id: trial_ms(machine, task) for task in machine.open_tasks_of(name) if task.is_on_trial},
     )
 
 
