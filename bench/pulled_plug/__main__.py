@@ -60,12 +60,13 @@ class Rounds:
             for (role, leads), count in needed.items():
                 covered[holders[role], leads] += count
             (victim, leads), _ = covered.most_common(1)[0]
-            self.site.move_leader(lambda leader, victim=victim, leads=leads: (leader == victim) == leads)
+            self.site.choose_leader(victim, leads)
             held = [role for role, holder in self.site.roles().items() if holder == victim and needed[role, leads]]
-            self._kill(victim, held, under_load)
+            self.kill(victim, held, under_load)
             needed.subtract((role, leads) for role in held)
 
-    def _kill(self, victim, roles, under_load):
+    def kill(self, victim, roles, under_load):
+        """Kill one machine, and add the figures of the roles that it has."""
         site = self.site
         site.entrance = site.machines[victim % len(site.machines) + 1]
         with site.pgbench() if under_load else nullcontext(), visiting(site.entrance) as visits:

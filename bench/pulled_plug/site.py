@@ -77,10 +77,10 @@ class Site:
         command = "loggos members ls | awk '/ leader +up/ {print $1}'"
         return int(wait_for(lambda: self.entrance.output_of(command), "a leader", poll_s=0.5))
 
-    def move_leader(self, is_acceptable):
-        """Pause the log's leader for an election, until the machine that leads is acceptable. No database is affected."""
+    def choose_leader(self, number, leads):
+        """Pause the log's leader for an election, until a machine `leads` or does not. No database is affected."""
         leader = self.leader()
-        while not is_acceptable(leader):
+        while (leader == number) != leads:
             with suspended(psutil.Process(self.machines[leader].server.pid).children()):
                 time.sleep(ELECTION_S)
             time.sleep(SETTLE_S)

@@ -11,6 +11,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -28,11 +29,12 @@ class LoadError(Exception):
 
 
 class Worker:
-    """Runs a module as a subprocess, with the settings `spec`."""
+    """Runs a module as a subprocess, with the settings `spec`. It is also looked for in `directory`."""
 
-    def __init__(self, module: str, spec: object) -> None:
+    def __init__(self, module: str, spec: object, directory: Path | None = None) -> None:
         command = [sys.executable, "-m", module]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
+        pipe = subprocess.PIPE
+        self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, cwd=directory, env=child_environment())
         assert self.process.stdin is not None and self.process.stdout is not None
         self._stdin = self.process.stdin
         self.stdout = self.process.stdout

@@ -128,6 +128,10 @@ ROWS: Final = (
 
     Row("site", "idle-site", ("idle site: CPU of Loggos, % of a core", "idle site: memory of Loggos, MiB"),
         workloads.idle_site, SITES),
+    # The last release has one replica of a database by default, so it would not fail over.
+    Row("site", "pulled-plug",
+        ("the primary's machine dies: s without commits", "the longest wait of a visitor, s", "failed visits"),
+        workloads.pulled_plug, (Contender("Loggos", "releases", systems.start_machines),), is_fault=True),
 )
 # fmt: on
 
@@ -141,7 +145,7 @@ def select(only: Sequence[str], peers: Sequence[str]) -> list[Row]:
     for row in ROWS:
         others = [each for each in row.contenders[1:] if not peers or each.peer in peers]
         is_named = not only or row.group in only or row.key in only
-        if is_named and (others or "none" in peers):
+        if is_named and (others or not peers or "none" in peers):
             chosen.append(replace(row, contenders=(row.contenders[0], *others)))
     if not chosen:
         raise ConfigError(f"no chosen row is compared with {', '.join(peers)}: change --only or --peer")

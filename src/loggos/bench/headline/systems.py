@@ -27,11 +27,13 @@ from loggos.bench.hadoop import Hadoop, Hdfs
 from loggos.bench.local_site import SHOP, LocalSite, local_site
 from loggos.bench.peers import LoggosCluster, ProcessPerNode, ZooKeeperCluster
 from loggos.bench.streams.peers import ApacheKafka
+from loggos.bench.worker import Worker
 from loggos.host.processes import process_tree, signal_tree
 from loggos.node.ports import KAFKA, WEBHDFS
 from loggos.security.profile import Profile, load_profile
 
 SOURCE: Final = Path(__file__).resolve().parents[3]
+_MACHINES_STOP_S: Final = 120
 _TLS_PORT: Final = 3  # of a ZooKeeper node, counted from its client port
 _KAFKA_SETTINGS: Final = {
     "log.segment.delete.delay.ms": "1000",  # with the next one, bounds the disk use
@@ -53,6 +55,7 @@ class System:
     profile: Profile | None = None
     topic_settings: dict[str, str] = field(default_factory=dict)
     site: LocalSite | None = None
+    machines: Worker | None = None
 
     def processes(self) -> list[psutil.Process]:
         """Return all of the system's processes."""
@@ -152,6 +155,16 @@ def start_site(directory: Path, stack: ExitStack, commit: str | None = None) -> 
     site = stack.enter_context(local_site(directory, source=_compiled_source(commit, directory.parent)))
     site.apply("shop", SHOP)
     return System("", lambda: [process.pid for process, role in site.roles().items() if role in ("control", "runner")], site=site)
+
+
+def start_machines(directory: Path, stack: ExitStack) -> System:
+    """Start a site on three machines in namespaces. It needs root and a checkout, because the tests' helpers make those."""
+    if os.geteuid() or not (SOURCE.parent / "bench/pulled_plug").is_dir():
+        raise ConfigError("a site's fail-over needs root and a git clone of Loggos")
+    directory.mkdir(exist_ok=True)
+    worker = Worker("bench.pulled_plug.worker", str(directory), SOURCE.parent)
+    stack.callback(worker.finish, _MACHINES_STOP_S)
+    return System("", lambda: [worker.process.pid], machines=worker)
 
 
 def _kill(pids: Callable[[], list[int]]) -> None:

@@ -278,6 +278,18 @@ def idle_site(system: System, seconds: float) -> list[Sample]:
     return [Sample(use[local_site.CPU, local_site.ALL]), Sample(use[local_site.MEMORY, local_site.ALL])]
 
 
+def pulled_plug(system: System, seconds: float) -> list[Sample]:
+    """Return the pause in commits, the longest wait of a visitor and the failed visits, when the primary's machine dies."""
+    assert system.machines is not None
+    system.machines.send("round")
+    event = system.machines.receive()
+    if not event:
+        raise LoadError("the site has failed: its error is printed above")
+    if event["lost"]:
+        raise LoadError(f"{event['lost']} acknowledged writes were lost")
+    return [Sample(value) for value in event["values"]]
+
+
 def cold_start(system: System, seconds: float) -> list[Sample]:
     """Return the ms until another `loggos up` of the same code is ready, on an empty directory."""
     assert isinstance(system.cluster, SourceCluster)
