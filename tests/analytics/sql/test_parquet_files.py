@@ -11,7 +11,6 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from loggos.analytics.sql.file_access.files import ClusterFiles
 from loggos.analytics.sql.file_access.listing import Listing
 from loggos.analytics.sql.parquet.fingerprints import representatives
 from loggos.analytics.sql.session import SqlSession
@@ -225,7 +224,7 @@ def test_duckdb_parses_one_footer_for_each_schema(tmp_path):
     for name, content in damaged.items():
         (tmp_path / name).write_bytes(content)
     with chdir(tmp_path), duckdb.connect() as database:
-        listing = Listing(database, ClusterFiles(standalone_sources("", None), is_writable=False), print, is_confined=False)
+        listing = Listing(database, standalone_sources("", None), print, is_confined=False)
         found = representatives(listing, [*tables, *damaged], threading.Event())
     assert {path: other for path, other in found.items() if path != other} == {
         "a_longer": "a",

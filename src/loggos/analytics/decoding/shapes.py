@@ -18,8 +18,9 @@ from msgspec import Struct, field
 from loggos.analytics.decoding.columns import DECIMAL_DIGITS_MAX, Column, Path
 from loggos.analytics.decoding.formats.hints import Hint, Hints
 from loggos.analytics.decoding.numbers import Numbers, measure
+from loggos.analytics.decoding.positions import Position
 from loggos.analytics.decoding.types import ITEM, JSON, ListOf, MapOf, Member, Scalar, StructOf, Type, printable
-from loggos.analytics.decoding.values import KINDS, Position, Records, Values
+from loggos.analytics.decoding.values import KINDS, Records, Values
 
 FIELDS_MAX: Final = 2_000  # per object; PostgreSQL's widest row has 1,600 columns
 WIDTH_MAX: Final = 50_000  # fields at all levels of a nested object, which bounds maps inside maps

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import cached_property, lru_cache
 from itertools import chain, repeat
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -23,11 +23,11 @@ import pyarrow as pa
 from numpy.typing import NDArray
 
 from loggos.analytics.decoding.columns import Column, Path
+from loggos.analytics.decoding.positions import Position
 
 Text = Any  # one JSON value, as bytes or msgspec.Raw
 Indices = NDArray[np.int64]
 
-FILE_PARTITION: Final = 1 << 32  # beyond those of topics; it stands for a single file, and the next ones for several
 NULL: Final = b"null"
 KINDS: Final = {"number": "a number", "text": "text", "boolean": "a boolean", "object": "an object", "array": "an array"}
 _KIND_BY_FIRST_BYTE: Final = dict(zip(b'n"tf{[', ("null", "text", "boolean", "boolean", "object", "array"), strict=True))
@@ -39,19 +39,6 @@ _TOKEN: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[][{}]|[-+.\w]+')
 _NESTING: Final = {b"[": 1, b"{": 1, b"]": -1, b"}": -1}
 _STRUCT_KEYS_MAX: Final = 256  # or one wide record would make all the others of its batch as large
 _SPARSE_RATIO: Final = 8  # With fewer than one in this many keys per object, grouping is cheaper than a lookup per key.
-
-
-class Position(NamedTuple):
-    """Where a record is."""
-
-    partition: int
-    offset: int
-
-    def __str__(self) -> str:
-        if (file := self.partition - FILE_PARTITION) >= 0:
-            of_file = f" of file {file}" if file > 0 else ""
-            return f"record {self.offset + 1}{of_file}"
-        return f"partition {self.partition}, offset {self.offset}"
 
 
 class Values:

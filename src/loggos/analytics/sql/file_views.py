@@ -16,11 +16,10 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from glob import has_magic
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import duckdb
 
-from loggos.analytics.sql.file_access.files import ClusterFiles
 from loggos.analytics.sql.file_access.listing import Files, Listing
 from loggos.analytics.sql.file_access.references import Call, Reference, find_references, format_of, number_parameters
 from loggos.analytics.sql.language.statements import TableName, literal, on_one_line, quote_name, words_of
@@ -28,11 +27,14 @@ from loggos.analytics.sql.parquet.files import ParquetFiles
 from loggos.analytics.sql.parquet.fingerprints import representatives
 from loggos.analytics.sql.parquet.late_paths import LatePaths
 from loggos.analytics.sql.records.origins import Context
+from loggos.analytics.sql.sources import Sources
 from loggos.analytics.sql.text_files.copy_from import check_headers, with_checked_rows, without_guessed_dates
-from loggos.analytics.sql.text_files.json_records import JsonOrigin
 from loggos.analytics.sql.text_files.usage import Usage
-from loggos.analytics.sql.text_files.views import TextFiles
 from loggos.client.errors import SqlError
+
+if TYPE_CHECKING:
+    from loggos.analytics.sql.text_files.json_records import JsonOrigin
+    from loggos.analytics.sql.text_files.views import TextFiles
 
 Parameters = Sequence[Any] | Mapping[str, Any] | None
 
@@ -55,11 +57,12 @@ class FileViews:
     `end_statement`. A session that `is_confined` may open only the cluster's files, and no local or S3 ones.
     """
 
-    def __init__(self, database: Any, files: ClusterFiles, warn: Callable[[str], None], *, is_confined: bool) -> None:
+    def __init__(self, database: Any, sources: Sources, warn: Callable[[str], None], *, is_confined: bool) -> None:
         self._database = database
         self._warn = warn
-        self._listing = Listing(database, files, warn, is_confined=is_confined)
-        self._text_files = TextFiles(database, files, self._listing, warn, is_confined=is_confined)
+        self._listing = Listing(database, sources, warn, is_confined=is_confined)
+        self._is_confined = is_confined
+        self._text: TextFiles | None = None  # of the running statement
         self.late_paths = LatePaths(database, warn)
         self._calls: dict[TableName, Call] = {}  # the call that each view stands for
         self._parquet: list[tuple[Call, ParquetFiles]] = []  # the Parquet files that the running statement reads
@@ -82,7 +85,9 @@ class FileViews:
         """Forget the statement's files, and delete its temporary ones."""
         self._parquet.clear()
         self._listing.end_statement()
-        self._text_files.end_statement()
+        if self._text:
+            self._text.close()
+            self._text = None
 
     def rewrite(
         self, statement: str, parameters: Parameters, cancelled: threading.Event
@@ -90,7 +95,6 @@ class FileViews:
         """Return the statement with views in place of files, those views, and its parameters, of which some may be unused."""
         self._cancelled = cancelled
         self._listing.begin_statement(statement)
-        self._text_files.begin_statement(cancelled)
         statement = with_checked_rows(statement, self._check_copy)
         check_headers(self._database, statement)
         statement = without_guessed_dates(self._database, statement, self._warn)
@@ -112,14 +116,21 @@ class FileViews:
             # Empty CSV files are left out unless all are empty, because DuckDB's reader would find a column in an empty file.
             is_csv = format_of(call.function) == "csv"
             paths = [path for path, size in files if size != 0 or not is_csv]
-            return self._text_files.define(view, call, paths or [path for path, _ in files], usage, context)
+            return self._text_files().define(view, call, paths or [path for path, _ in files], usage, context)
         query = self._parquet_files(call).query(usage.words)
         self._database.execute(f"CREATE OR REPLACE VIEW {view.schema}.{quote_name(view.name)} AS {query}")
         return None
 
+    def _text_files(self) -> TextFiles:
+        from loggos.analytics.sql.text_files.views import TextFiles  # It imports Arrow, which a query on Parquet does without.
+
+        if self._text is None:
+            self._text = TextFiles(self._database, self._listing, self._warn, self._cancelled, is_confined=self._is_confined)
+        return self._text
+
     def _check_copy(self, pattern: str) -> bool:
         files = self._listing.find(pattern, "csv")
-        return self._text_files.check_copy(list(filter(self._listing.is_listed_file, files)))
+        return self._text_files().check_copy(list(filter(self._listing.is_listed_file, files)))
 
     def _rewrite(self, statement: str, parameters: Parameters, *, is_saved: bool) -> tuple[str, list[TableName], Parameters]:
         """Replace the references from last to first, so that the positions of the earlier ones stay valid.

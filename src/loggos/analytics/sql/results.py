@@ -7,12 +7,14 @@ import re
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from itertools import count
-from typing import IO, Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final
 
 import duckdb
-import pyarrow as pa
 
 from loggos.analytics.sql.language.statements import quote_name, quote_text
+
+if TYPE_CHECKING:
+    import pyarrow as pa
 
 BATCH_ROWS: Final = 256  # that are Python objects at once; a record can have a megabyte
 _NUMBER_TYPES: Final = ("tinyint", "smallint", "integer", "bigint", "hugeint", "float", "double", "decimal")
@@ -20,9 +22,14 @@ _STRING_OR_NOT_FINITE: Final = re.compile(r'("(?:[^"\\]|\\.)*+")|-?(?:nan|inf(?:
 
 
 class Result:
-    """The rows of a DuckDB relation. The query runs while they are read. `has_records` says that it reads a topic."""
+    """The rows of a DuckDB relation, which has these `parameters`. The query runs while they are read.
 
-    def __init__(self, relation: Any, *, has_records: bool = False) -> None:
+    `has_records` says that it reads a topic. Text and JSON need no Arrow, whose import takes longer than most queries.
+    """
+
+    def __init__(self, database: Any, relation: Any, parameters: Any = None, *, has_records: bool = False) -> None:
+        self._database = database
+        self._parameters = parameters
         self._has_records = has_records
         self._relation = relation
         self._readers = ExitStack()
@@ -37,6 +44,8 @@ class Result:
 
     def table(self) -> pa.Table:
         """Return all rows. A sum of integers is an int64 if it fits, where DuckDB would give pandas Decimal objects."""
+        import pyarrow as pa
+
         table = self._relation.to_arrow_table().rename_columns(self.columns)
         for position, kind in enumerate(self.types):
             if kind == "HUGEINT":
@@ -80,8 +89,11 @@ class Result:
 
     def _rows(self, relation: Any) -> Iterator[tuple[Any, ...]]:
         """Yield rows while the query runs. DuckDB's `iter_rows` would first collect all of them in memory."""
-        for batch in _batches(self._readers.enter_context(relation.to_arrow_reader(BATCH_ROWS))):
-            yield from zip(*(column.to_pylist() for column in batch.columns), strict=True)
+        [query] = self._database.extract_statements(relation.sql_query())
+        # A statement such as INSERT … RETURNING has run already, and has used up its parameters.
+        running = self._database.execute(query, self._parameters if query.named_parameters else None)
+        while rows := running.fetchmany(BATCH_ROWS):
+            yield from rows
 
 
 def _batches(reader: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:

@@ -1,4 +1,8 @@
-"""Runs SQL statements on an in-memory DuckDB, in which the cluster's tables are views that are defined for each statement."""
+"""Runs SQL statements on an in-memory DuckDB, in which the cluster's tables are views that are defined for each statement.
+
+Importing Arrow, NumPy, fsspec and the Kafka client takes longer than most queries run.
+So only the stage that needs one imports it.
+"""
 
 from __future__ import annotations
 
@@ -11,16 +15,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime, timedelta
 from importlib.util import find_spec
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import duckdb
-import pyarrow as pa
 
-from loggos.analytics.decoding.formats import RegistrySettings
-from loggos.analytics.sql.cluster_data.since import check_since
-from loggos.analytics.sql.cluster_data.system import KAFKA_TABLES, SYSTEM_TABLES, Request, read_system_table
-from loggos.analytics.sql.cluster_data.topics import TopicOrigin
-from loggos.analytics.sql.file_access.files import ClusterFiles
 from loggos.analytics.sql.file_views import FileViews
 from loggos.analytics.sql.language.digits import MACROS
 from loggos.analytics.sql.language.messages import explain, is_unknown_column, unknown_table
@@ -38,19 +36,21 @@ from loggos.analytics.sql.language.statements import (
 from loggos.analytics.sql.records.binary_json import binary_json_warning
 from loggos.analytics.sql.records.misfits import MISFIT, Misfits
 from loggos.analytics.sql.records.origins import WARN, Context, Origin
-from loggos.analytics.sql.records.preparation import Preparation
 from loggos.analytics.sql.records.scans import Scans
-from loggos.analytics.sql.records.views import View
 from loggos.analytics.sql.results import Result
 from loggos.analytics.sql.sources import Sources
 from loggos.analytics.sql.text_files.usage import Usage, words_without_views
-from loggos.analytics.tables.pointers import TableNotFound
 from loggos.base.durations import duration_in_ms
 from loggos.base.errors import LoggosError
 from loggos.base.extras import missing_extra
 from loggos.client import kafka_admin
 from loggos.client.errors import SqlError
-from loggos.client.streams.arrow_batches import ReadCancelled, UnknownTopic
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from loggos.analytics.decoding.formats import RegistrySettings
+    from loggos.analytics.sql.records.views import View
 
 Parameters = Sequence[Any] | Mapping[str, Any] | None
 Since = str | datetime | timedelta | None
@@ -109,6 +109,7 @@ class SqlSession:
         self._warnings: dict[str, None] = {}
         self._cancelled = threading.Event()
         self._interruption: type[BaseException] = InterruptedError
+        self._has_functions = False
         self._resources = ExitStack()
         self._resources.callback(sources.close)
         self._database = self._open_database(confined_to_bytes)
@@ -123,15 +124,18 @@ class SqlSession:
         database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false")
         # Preparing a statement tries it with columns that may not fit, which must not end the user's transaction.
         database.execute("SET default_transaction_invalidation_policy = 'SYNTACTIC_ERRORS_DO_NOT_INVALIDATE'")
-        files = ClusterFiles(self._sources, is_writable=not self._is_confined)
-        database.register_filesystem(files)
-        self._file_views = FileViews(database, files, self._note, is_confined=self._is_confined)
-        database.create_function(MISFIT, self._misfits.meet, ["VARCHAR", "BOOLEAN"], "BOOLEAN")
-        database.create_function(WARN, self._note_for_row, ["VARCHAR", "VARCHAR"], "BOOLEAN")
+        self._file_views = FileViews(database, self._sources, self._note, is_confined=self._is_confined)
         database.execute(MACROS)
         if self._is_confined:
             database.execute(_CONFINEMENT)
         return database
+
+    def _create_functions(self) -> None:
+        """Register the SQL functions of the views of records, unless that has been done. DuckDB imports NumPy for them."""
+        if not self._has_functions:
+            self._database.create_function(MISFIT, self._misfits.meet, ["VARCHAR", "BOOLEAN"], "BOOLEAN")
+            self._database.create_function(WARN, self._note_for_row, ["VARCHAR", "VARCHAR"], "BOOLEAN")
+            self._has_functions = True
 
     def __enter__(self) -> SqlSession:
         return self
@@ -152,6 +156,8 @@ class SqlSession:
 
     def table(self, text: str, parameters: Parameters = None) -> pa.Table:
         """Run the statements in `text`, and return the rows of the last one."""
+        import pyarrow as pa
+
         with self.run(text, parameters) as result:
             return pa.table({}) if result is None else result.table()
 
@@ -200,14 +206,12 @@ class SqlSession:
         resources = ExitStack()
         result = None
         try:
-            relation = self._start(rewritten, tables, parameters, rows_max, resources)
-            has_records = any(isinstance(view.origin, TopicOrigin) for view in self._views)
-            result = None if relation is None else Result(relation, has_records=has_records)
+            result = self._start(rewritten, tables, parameters, rows_max, resources)
             yield result
             if self._misfits.stop:  # TRY can hide the error.
                 raise self._misfits.stop.error()
             self._file_views.commit()  # EXPLAIN ANALYZE runs a COPY only when its result is read.
-        except (duckdb.Error, pa.ArrowException, ReadCancelled) as error:
+        except _query_errors() as error:
             raise self._cause(error, statement, tables) from None
         except RuntimeError as error:
             if str(error) == "Query interrupted":  # what DuckDB makes of Ctrl-C
@@ -255,17 +259,19 @@ class SqlSession:
 
     def _start(
         self, statement: str, tables: list[TableName], parameters: Parameters, rows_max: int | None, resources: ExitStack
-    ) -> Any:
-        """Define the views that a rewritten statement needs, and return its DuckDB relation, or None if it has no result."""
+    ) -> Result | None:
+        """Define the views that a rewritten statement needs, and return its result, if it has one."""
         words = words_of(statement)
         if words in (["show", "tables"], ["show", "all", "tables"]):
-            return self._show_tables()
+            return Result(self._database, self._show_tables())
         parsed = self._database.extract_statements(statement)
         if self._is_confined and any(one.type.name not in _READING for one in parsed):
             raise SqlError("this query may only read: run other statements with `loggos sql`")
         words += traits_of(words)
         words += filter(self._saved.is_view, names_in_strings(statement))
         if parsed[-1].type.name == "TRANSACTION":  # After an error, a transaction allows nothing before its ROLLBACK.
+            self._create_functions()  # A ROLLBACK would drop functions that were created in its transaction.
+            self._file_views.late_paths.create_function()
             self._database.sql(statement)
             return None
         self._forget_sources()
@@ -286,13 +292,17 @@ class SqlSession:
                 self._open(context, table)
             elif origin := self._file_views.define(table, usage, context):
                 self._schemas[table] = table.schema
-                self._views.append(View(origin, self._view_of(table), f"{table.schema}_source", self._misfits))
+                self._add_view(table, origin)
         if since_ms is not None and ONLY_DESCRIBES not in words:
+            from loggos.analytics.sql.cluster_data.since import check_since
+
             check_since([view.origin for view in self._views], self._file_views.files_in(statement, opened), all_words)
         if isinstance(parameters, Mapping):
             used = {name.lower() for one in parsed for name in one.named_parameters}
             parameters = {name: value for name, value in parameters.items() if name.lower() in used}
         if self._views:
+            from loggos.analytics.sql.records.preparation import Preparation
+
             preparation = Preparation(context, self._views, self._schemas.values(), self._misfits, statement, parameters or None)
             preparation.run(rows_max, self.allow_misfits)
             self._misfits.restart()
@@ -304,7 +314,16 @@ class SqlSession:
         if warning:
             self._note(warning)
         self._saved.record(tables, words)
-        return None if parsed[-1].type.name in _WITHOUT_RESULT else relation
+        if relation is None or parsed[-1].type.name in _WITHOUT_RESULT:
+            return None
+        has_records = any(view.origin.table.schema in ("topics", "latest") for view in self._views)
+        return Result(self._database, relation, parameters, has_records=has_records)
+
+    def _add_view(self, table: TableName, origin: Origin) -> None:
+        from loggos.analytics.sql.records.views import View
+
+        self._create_functions()
+        self._views.append(View(origin, self._view_of(table), f"{self._schemas[table]}_source", self._misfits))
 
     def _forget_sources(self) -> None:
         """Drop the rows of earlier statements, so that a view that SavedQueries has missed fails instead of returning them."""
@@ -312,6 +331,8 @@ class SqlSession:
             self._database.unregister(f"{schema}_source")
 
     def _show_tables(self) -> Any:
+        import pyarrow as pa
+
         own = self._database.execute(
             "SELECT table_name FROM information_schema.tables WHERE table_schema = 'main' AND table_name NOT LIKE 'loggos_%'"
         ).fetchall()
@@ -323,6 +344,9 @@ class SqlSession:
         return f"{schema}.{quote_name(table.name)}"
 
     def _open(self, context: Context, table: TableName) -> None:
+        from loggos.analytics.tables.pointers import TableNotFound
+        from loggos.client.streams.arrow_batches import UnknownTopic
+
         source = f"{self._schemas[table]}_source"
         self._database.execute(f"CREATE SCHEMA IF NOT EXISTS {self._schemas[table]}")
         if table.schema == "system":
@@ -331,12 +355,14 @@ class SqlSession:
             self._columns[table] = self._database.sql(f"FROM {source}").columns
             return
         try:
-            self._views.append(View(self._origin(context, table), self._view_of(table), source, self._misfits))
+            self._add_view(table, self._origin(context, table))
         except (UnknownTopic, TableNotFound):
             raise SqlError(unknown_table(str(table), self.tables())) from None
 
     def _origin(self, context: Context, table: TableName) -> Origin:
         if table.schema != "tables":
+            from loggos.analytics.sql.cluster_data.topics import TopicOrigin
+
             return TopicOrigin(context, table, self._registry)
         if find_spec("pyiceberg") is None:
             raise SqlError(missing_extra("reading a table", "sql"))
@@ -345,6 +371,8 @@ class SqlSession:
         return TableOrigin(context, table)
 
     def _system_rows(self, table: TableName, since_ms: int | None) -> Any:
+        from loggos.analytics.sql.cluster_data.system import SYSTEM_TABLES, Request, read_system_table
+
         if table.name.lower() not in SYSTEM_TABLES:
             raise SqlError(unknown_table(str(table), [TableName("system", name) for name in SYSTEM_TABLES]))
         return read_system_table(SYSTEM_TABLES[table.name.lower()], Request(self._sources, since_ms, self._note))
@@ -358,11 +386,22 @@ class SqlSession:
         return True
 
 
+def _query_errors() -> tuple[type[Exception], ...]:
+    """Return the exceptions with which a query fails. An `except` clause calls this only after an exception."""
+    import pyarrow as pa
+
+    from loggos.client.streams.arrow_batches import ReadCancelled
+
+    return duckdb.Error, pa.ArrowException, ReadCancelled
+
+
 def list_tables(sources: Sources, warn: Callable[[str], None]) -> list[TableName]:
     """Return the topics, Iceberg tables and system tables. If a service cannot be asked, call `warn` and list the rest.
 
     Every topic is also a table in `latest`, which is not listed again.
     """
+    from loggos.analytics.sql.cluster_data.system import KAFKA_TABLES, SYSTEM_TABLES
+
     tables = []
     for schema, names_in in (("topics", _topics), ("tables", _iceberg_tables)):
         try:

@@ -6,20 +6,19 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, ExitStack
 from typing import TYPE_CHECKING, Any
 
-from loggos.analytics.decoding.schema import TopicSchema
 from loggos.analytics.decoding.schema_store import SchemaOptions, admin_client, load_schema
 from loggos.base.addresses import join_address
-from loggos.client.admin_api import AdminClient
 from loggos.client.errors import ConnectError, SqlError
-from loggos.client.fleet.api import FleetClient
 from loggos.client.resolver.listeners import read_settings, split_cluster
-from loggos.client.transport import describe_connect_error, describe_failures
 from loggos.protocols.kafka.client import Kafka
 from loggos.security.kafka_settings import librdkafka_settings, missing_route
 
 if TYPE_CHECKING:
+    from loggos.analytics.decoding.schema import TopicSchema
     from loggos.analytics.tables.pointers import Connection
+    from loggos.client.admin_api import AdminClient
     from loggos.client.files.filesystem import LoggosFileSystem
+    from loggos.client.fleet.api import FleetClient
     from loggos.security.profile import Profile
 
 
@@ -74,10 +73,14 @@ class Sources:
 
     def fleet(self) -> FleetClient:
         """Return a new client of the fleet, for a `with` block."""
+        from loggos.client.fleet.api import FleetClient
+
         return FleetClient(self._addresses(), self._profile)
 
     def admin(self) -> AdminClient:
         """Return a client of the nodes' admin API."""
+        from loggos.client.admin_api import AdminClient
+
         found = self._setting("consolePort", "the admin API")
         return AdminClient([join_address(host, int(port)) for host, port in found], self._profile)
 
@@ -106,6 +109,8 @@ class Sources:
 
     def _setting(self, key: str, service: str) -> list[tuple[str, str]]:
         """Return the host of each node that has this setting, with its value. Raises ConnectError if there is none."""
+        from loggos.client.transport import describe_connect_error, describe_failures
+
         found = []
         reasons = {}
         for host, port in split_cluster(self._addresses()):

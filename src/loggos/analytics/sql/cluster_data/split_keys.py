@@ -13,7 +13,8 @@ import pyarrow.compute as pc
 
 from loggos.analytics.decoding.formats import FormatError, RecordDecoder
 from loggos.analytics.decoding.formats.connect import ENVELOPE_START
-from loggos.analytics.decoding.values import NULL, Position, Records
+from loggos.analytics.decoding.positions import Position
+from loggos.analytics.decoding.values import NULL, Records
 
 _HAS_SCHEMA: Final = rf"^(?:\x00|{ENVELOPE_START})"
 _ENTRY: Final = np.dtype([("hash", "i8"), ("partition", "i4"), ("offset", "i8"), ("is_row", "?")])

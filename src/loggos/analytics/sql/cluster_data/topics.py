@@ -14,9 +14,10 @@ import pyarrow.compute as pc
 from loggos.analytics.decoding.columns import parse_columns
 from loggos.analytics.decoding.conversion import sparse_array
 from loggos.analytics.decoding.formats import RecordDecoder, RegistrySettings, merge_hints
+from loggos.analytics.decoding.positions import Position
 from loggos.analytics.decoding.shapes import Shape, shape_of
 from loggos.analytics.decoding.types import ITEM
-from loggos.analytics.decoding.values import Position, Records
+from loggos.analytics.decoding.values import Records
 from loggos.analytics.sql.cluster_data.split_keys import SplitKeys
 from loggos.analytics.sql.language.digits import may_be_rounded
 from loggos.analytics.sql.language.statements import ONLY_DESCRIBES, ROUNDS_NUMBERS, VALUE_AS_JSON, TableName, quote_text

@@ -13,6 +13,7 @@ from typing import Final
 
 from loggos.client.errors import SqlError
 
+FILE: Final = "loggos_file"  # the column with each row's path
 _ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 

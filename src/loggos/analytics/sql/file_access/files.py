@@ -4,32 +4,36 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from functools import cached_property
-from typing import Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from fsspec import AbstractFileSystem
 
 from loggos.analytics.sql.sources import Sources
-from loggos.client.files.filesystem import LoggosFileSystem
 
-FILE: Final = "loggos_file"  # the column with each row's path
-COPY_PREFIX: Final = "loggos://(copy)/"  # before the name of a file that is read from a temporary copy, or under an alias
+if TYPE_CHECKING:
+    from loggos.client.files.filesystem import LoggosFileSystem
 
 
 class ClusterFiles(AbstractFileSystem):  # type: ignore[misc]
-    """Passes DuckDB's calls to the cluster's file system, after checking the URL's address and, for a change, `is_writable`."""
+    """Passes DuckDB's calls to the cluster's file system, after checking the URL's address and, for a change, `is_writable`.
+
+    The caller keeps `copies` and `listed` current. `copies` has local paths by URL, which a confined DuckDB could not open
+    itself. `listed` has the URLs of the statement's files, which are no patterns whatever characters they have.
+    """
 
     protocol = "loggos"
     root_marker = "/"
     cachable = False
 
-    def __init__(self, sources: Sources, *, is_writable: bool) -> None:
+    def __init__(self, sources: Sources, copies: Mapping[str, str], listed: Collection[str], *, is_writable: bool) -> None:
         super().__init__()
         self._sources = sources
         self._is_writable = is_writable
-        self.copies: dict[str, str] = {}  # local paths by URL; a confined DuckDB could not open them itself
-        self.listed: set[str] = set()  # the URLs of the statement's files, which are no patterns whatever characters they have
+        self._copies = copies
+        self._listed = listed
 
     @cached_property
     def _files(self) -> LoggosFileSystem:
@@ -50,31 +54,31 @@ class ClusterFiles(AbstractFileSystem):  # type: ignore[misc]
 
     def open(self, path: str, mode: str = "rb", **options: Any) -> Any:
         """Open a file."""
-        if path in self.copies:
-            return open(self.copies[path], "rb")
+        if path in self._copies:
+            return open(self._copies[path], "rb")
         return self._files.open(self._path(path, is_changed=mode != "rb"), mode, **options)
 
     def info(self, path: str, **_: Any) -> Any:
         """Return the attributes of a path."""
-        if path in self.copies:
-            return {"name": path, "type": "file", "size": os.path.getsize(self.copies[path])}
+        if path in self._copies:
+            return {"name": path, "type": "file", "size": os.path.getsize(self._copies[path])}
         return self._files.info(self._path(path))
 
     def exists(self, path: str, **_: Any) -> bool:
         """Return whether the path exists. fsspec's own method would take any failure for a missing file."""
-        return path in self.copies or self._files.exists(self._path(path))
+        return path in self._copies or self._files.exists(self._path(path))
 
     def isfile(self, path: str) -> bool:
         """Return whether the path is a file."""
-        return path in self.copies or self._files.isfile(self._path(path))
+        return path in self._copies or self._files.isfile(self._path(path))
 
     def isdir(self, path: str) -> bool:
         """Return whether the path is a directory."""
-        return path not in self.copies and self._files.isdir(self._path(path))
+        return path not in self._copies and self._files.isdir(self._path(path))
 
     def modified(self, path: str) -> Any:
         """Return the time of a file's last change."""
-        return datetime.now(UTC) if path in self.copies else self._files.modified(self._path(path))
+        return datetime.now(UTC) if path in self._copies else self._files.modified(self._path(path))
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> Any:
         """List a directory."""
@@ -82,7 +86,7 @@ class ClusterFiles(AbstractFileSystem):  # type: ignore[misc]
 
     def glob(self, path: str, **options: Any) -> Any:
         """Return the paths that match a pattern."""
-        return [path] if path in self.copies or path in self.listed else self._files.glob(self._path(path), **options)
+        return [path] if path in self._copies or path in self._listed else self._files.glob(self._path(path), **options)
 
     def mkdir(self, path: str, create_parents: bool = True, **_: Any) -> None:
         """Create a directory."""

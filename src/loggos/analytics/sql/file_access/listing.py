@@ -17,21 +17,30 @@ import re
 import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import IO, Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final
 
 import duckdb
 
-from loggos.analytics.sql.file_access.files import COPY_PREFIX, ClusterFiles
-from loggos.analytics.sql.file_access.s3_files import S3_SCHEMES, S3Choice
+from loggos.analytics.sql.language.statements import words_of
+from loggos.analytics.sql.sources import Sources
 from loggos.base.fs_glob import ANY_DEPTH, FileInfo, glob_entries
 from loggos.base.tabular.datasets import is_data
 from loggos.client.errors import SqlError
 
+if TYPE_CHECKING:
+    from loggos.analytics.sql.file_access.files import ClusterFiles
+    from loggos.analytics.sql.file_access.s3_files import S3Choice
+
 Sizes = Mapping[str, int | None]  # the size of each file in bytes, by path, or None if it is unknown
 Files = Sequence[tuple[str, int | None]]  # paths and sizes. A file is repeated for each pattern that selects it.
 
+COPY_PREFIX: Final = "loggos://(copy)/"  # before the name of a file that is read from a temporary copy, or under an alias
 COMPRESSIONS: Final = r"(?:\.(?:gz|zst|bz2|xz|zip|lz4))?"  # a regular expression for an optional suffix of compression
 SUFFIXES: Final = {"csv": "csv|tsv", "json": "json|jsonl|ndjson", "parquet": "parquet"}  # a regular expression for each format
+_S3_SCHEMES: Final = ("s3://", "s3a://")
+_QUERY_STARTS: Final = ("select", "from", "with", "(", "describe", "summarize")
+# Matches a URL, and a call of one of DuckDB's readers whose path is anything but one string.
+_MAY_HAVE_URL: Final = re.compile(r"://|(?:read_\w+|parquet_\w+|query\w*|glob|sniff_csv|_scan)\b(?!\('[^']*'[,)])", re.IGNORECASE)
 _KINDS: Final = {stat.S_IFDIR: "directory", stat.S_IFREG: "file"}  # fsspec's names for the types of entries
 
 
@@ -41,16 +50,43 @@ class Listing:
     A session that `is_confined` can open only the cluster's files, and neither local ones nor those in S3.
     """
 
-    def __init__(self, database: Any, files: ClusterFiles, warn: Callable[[str], None], *, is_confined: bool) -> None:
+    def __init__(self, database: Any, sources: Sources, warn: Callable[[str], None], *, is_confined: bool) -> None:
         self._database = database
-        self._files = files
+        self._sources = sources
         self._warn = warn
-        self._s3 = None if is_confined else S3Choice(database)
+        self._cluster: ClusterFiles | None = None
+        self._s3: S3Choice | None = None
+        self._copies: dict[str, str] = {}  # local paths by URL
+        self._listed: set[str] = set()  # the URLs of the statement's files in the cluster
         self._is_confined = is_confined
         self._found: dict[tuple[str, str], Sizes] = {}  # the results of `find`, by pattern and format
+        if is_confined:  # The session is about to lock its settings.
+            self._mount()
+
+    def _mount(self) -> ClusterFiles:
+        """Give DuckDB the file systems for URLs, and return the cluster's. A query on local files starts sooner without them."""
+        if self._cluster is None:
+            from loggos.analytics.sql.file_access.files import ClusterFiles
+            from loggos.analytics.sql.file_access.s3_files import S3Choice
+
+            self._cluster = ClusterFiles(self._sources, self._copies, self._listed, is_writable=not self._is_confined)
+            self._database.register_filesystem(self._cluster)
+            self._s3 = None if self._is_confined else S3Choice(self._database)
+        return self._cluster
+
+    def add_copy(self, path: str, copy: str) -> str:
+        """Return a URL under which DuckDB reads the local file `copy` in place of `path`, until the statement ends."""
+        self._mount()
+        url = COPY_PREFIX + path
+        while url in self._copies:
+            url = COPY_PREFIX + url
+        self._copies[url] = copy
+        return url
 
     def begin_statement(self, statement: str) -> None:
-        """Note whether a statement that is about to run changes how `s3://` URLs are read."""
+        """Prepare for the URLs that a statement may use, and note whether it changes how `s3://` URLs are read."""
+        if _MAY_HAVE_URL.search(statement) or next(iter(words_of(statement)), "") not in _QUERY_STARTS:
+            self._mount()
         if self._s3:
             self._s3.note(statement)
 
@@ -65,7 +101,8 @@ class Listing:
     def end_statement(self) -> None:
         """Forget the statement's files, and abort its remaining uploads."""
         self._found.clear()
-        self._files.listed.clear()
+        self._listed.clear()
+        self._copies.clear()
         if self._s3:
             self._s3.files.listed.clear()
             self._s3.files.discard()
@@ -73,12 +110,15 @@ class Listing:
     def find(self, pattern: str, format: str) -> Sizes:
         """Return the files of a format, in the order of their paths. Raises SqlError if a folder cannot be listed."""
         if (pattern, format) not in self._found:
+            if "://" in pattern:
+                self._mount()
             try:
                 self._found[pattern, format] = self._find(pattern, format)
             except OSError as error:
                 raise SqlError(f"cannot list {pattern}: {_reason(error)}") from None
-            # Register the aliases, so that DuckDB can open those files.
-            self._files.copies.update({for_duckdb(path): path for path in self._found[pattern, format] if needs_alias(path)})
+            for path in filter(needs_alias, self._found[pattern, format]):
+                self._mount()
+                self._copies[for_duckdb(path)] = path
         return self._found[pattern, format]
 
     def found_by_duckdb(self, pattern: str) -> list[str]:
@@ -93,16 +133,16 @@ class Listing:
         """Return whether a path from `find` is a regular file that `open` can read, unlike a pipe. This method is thread-safe."""
         if "://" not in path:
             return os.path.isfile(path)
-        return path in self._files.listed or (self._s3 is not None and path in self._s3.files.listed)
+        return path in self._listed or (self._s3 is not None and path in self._s3.files.listed)
 
     def open(self, path: str) -> IO[bytes]:
         """Open a file that `find` has returned."""
         file: IO[bytes]
         if path.startswith("loggos://"):
-            file = self._files.open(path)
-        elif self._s3 is None:
+            file = self._mount().open(path)
+        elif self._is_confined:
             raise duckdb.PermissionException(path)
-        elif path.startswith(S3_SCHEMES):
+        elif self._s3 and path.startswith(_S3_SCHEMES):
             file = self._s3.files.open(path)
         else:
             file = open(path.removeprefix("file://"), "rb")  # noqa: SIM115
@@ -110,16 +150,16 @@ class Listing:
 
     def _is_in_s3(self, path: str) -> bool:
         """Return whether a path is an S3 URL that Loggos reads itself with s3fs, and does not leave to DuckDB's extension."""
-        if self._s3 is None or not path.startswith(S3_SCHEMES):
+        if self._s3 is None or not path.startswith(_S3_SCHEMES):
             return False
         return path in self._s3.files.listed or self._s3.uses_s3fs()
 
     def _find(self, pattern: str, format: str) -> Sizes:
         """List a pattern without the cache: in the cluster, in S3, or else on the local disk or through DuckDB."""
         if pattern.startswith("loggos://"):
-            fs, path = self._files.resolve(pattern)
+            fs, path = self._mount().resolve(pattern)
             found = self._search(nullcontext(fs), path, "loggos://", format)
-            self._files.listed.update(found)
+            self._listed.update(found)
         elif self._s3 and self._is_in_s3(pattern):
             scheme, _, path = pattern.partition("://")
             self._check_allowed(pattern)

@@ -17,7 +17,7 @@ from datetime import datetime
 from typing import Any, Final
 from urllib.parse import unquote
 
-from loggos.analytics.sql.file_access.files import FILE
+from loggos.analytics.sql.file_access.column_names import FILE
 from loggos.analytics.sql.language.statements import quote_text
 from loggos.base.tabular.datasets import are_integers, partition_folders, partition_value, partition_values
 from loggos.client.errors import SqlError

@@ -22,7 +22,6 @@ from fsspec.asyn import sync
 from loggos.analytics.sql.language.statements import words_of
 from loggos.base.extras import are_installed, missing_extra
 
-S3_SCHEMES: Final = ("s3://", "s3a://")
 # By default, s3fs would fetch 50 MiB just to read a header line, or one small column of a Parquet file.
 _READ_AHEAD_BYTES: Final = 1 << 20
 
@@ -162,7 +161,7 @@ class S3Choice:
         loads = words[:1] == ["load"] and "httpfs" in statement.lower()
         configures = words[:1] == ["set"] and any(word.startswith("s3_") for word in words[1:3])
         self._prefers_httpfs |= loads or configures
-        if any(scheme in statement for scheme in S3_SCHEMES):
+        if any(f"{scheme}://" in statement for scheme in S3Files.protocol):
             self.uses_s3fs()
 
     def uses_s3fs(self) -> bool:

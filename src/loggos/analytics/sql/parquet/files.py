@@ -17,9 +17,8 @@ from typing import Any, Final, NamedTuple
 
 import duckdb
 
-from loggos.analytics.sql.file_access.column_names import check_spellings, fold_case
-from loggos.analytics.sql.file_access.files import COPY_PREFIX, FILE
-from loggos.analytics.sql.file_access.listing import Files, for_duckdb, from_duckdb, needs_alias
+from loggos.analytics.sql.file_access.column_names import FILE, check_spellings, fold_case
+from loggos.analytics.sql.file_access.listing import COPY_PREFIX, Files, for_duckdb, from_duckdb, needs_alias
 from loggos.analytics.sql.file_access.partitions import HIVE_OPTIONS, Partition, one_of_each_folder, partitions_of
 from loggos.analytics.sql.language.statements import call_sql, literal, quote_name, select_sql
 from loggos.analytics.sql.parquet.column_types import Combiner, Source, Type, by_name

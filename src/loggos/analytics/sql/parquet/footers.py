@@ -10,8 +10,6 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-import pyarrow as pa
-
 from loggos.analytics.sql.file_access.listing import for_duckdb, from_duckdb
 
 # Returns each distinct Arrow schema that is embedded in the files, with the files that have it.
@@ -50,6 +48,8 @@ def duration_units(database: Any, paths: Sequence[str]) -> dict[str, dict[str, s
 
 def units_in(arrow_schema: bytes) -> dict[str, str]:
     """Return the Arrow types of the durations, by column, given the value of a footer's key "ARROW:schema"."""
+    import pyarrow as pa  # Most queries on Parquet files do without it, and start sooner.
+
     try:
         schema = pa.ipc.read_schema(pa.py_buffer(base64.b64decode(arrow_schema)))
     except (ValueError, OSError, pa.ArrowException):  # Without a valid Arrow schema, the integers have no unit.

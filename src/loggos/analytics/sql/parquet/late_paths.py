@@ -30,7 +30,13 @@ class LatePaths:
         self.failure: SqlError | None = None
         self._database = database
         self._warn = warn
-        database.create_function(_FUNCTION, self._check, ["VARCHAR", "BOOLEAN", "BOOLEAN"], "VARCHAR[]")
+        self._has_function = False
+
+    def create_function(self) -> None:
+        """Register the SQL function, unless that has been done. DuckDB imports NumPy for it, which takes 0.1 s."""
+        if not self._has_function:
+            self._database.create_function(_FUNCTION, self._check, ["VARCHAR", "BOOLEAN", "BOOLEAN"], "VARCHAR[]")
+            self._has_function = True
 
     def checked_call(self, reference: Reference) -> str | None:
         """Return SQL for the call `reference` with its path wrapped in the check, or None if the call cannot be checked."""
@@ -41,6 +47,7 @@ class LatePaths:
         would_repeat_parameter = "?" in by_name + has_partitions
         if would_repeat_parameter or not options.keys().isdisjoint(_OWN_SCHEMA_OPTIONS):
             return None
+        self.create_function()
         # The path may be one string or a list. As JSON, both fit the function's one signature.
         paths = f"{_FUNCTION}(to_json({reference.paths})::VARCHAR, ({by_name})::BOOLEAN, ({has_partitions})::BOOLEAN)"
         arguments = [paths, *(f"{name} = {value}" for name, value in options.items())]

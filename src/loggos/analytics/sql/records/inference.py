@@ -17,10 +17,20 @@ from msgspec.structs import replace
 from loggos.analytics.decoding.columns import Column, Path
 from loggos.analytics.decoding.conversion import convert
 from loggos.analytics.decoding.formats import Hints
+from loggos.analytics.decoding.positions import Position
 from loggos.analytics.decoding.shapes import Chooser, Shape, shape_of
 from loggos.analytics.decoding.types import Type, column_type
-from loggos.analytics.decoding.values import Position, Records
-from loggos.analytics.sql.records.origins import DOCUMENT, STEP_BYTES, STEP_RECORDS, UNREADABLE, Origin, records_of, sparse_texts
+from loggos.analytics.decoding.values import Records
+from loggos.analytics.sql.records.origins import (
+    DOCUMENT,
+    OFFSET,
+    PARTITION,
+    STEP_BYTES,
+    STEP_RECORDS,
+    UNREADABLE,
+    Origin,
+    sparse_texts,
+)
 from loggos.analytics.sql.records.scans import Batches
 from loggos.analytics.sql.records.spool import Spool
 
@@ -178,6 +188,11 @@ class Inference:
                     name = self._converted.setdefault((field.column, target), f"loggos cells {len(self._converted)}")
                     batch = batch.append_column(name, cells)
         return batch
+
+
+def records_of(batch: pa.RecordBatch) -> Records:
+    """Parse the documents of a batch."""
+    return Records(batch[DOCUMENT], batch[PARTITION], batch[OFFSET])
 
 
 def unreadable_rows(batch: pa.RecordBatch, records: Records | None) -> dict[int, str]:

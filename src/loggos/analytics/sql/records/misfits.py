@@ -8,14 +8,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from loggos.analytics.decoding.shapes import Shape
-from loggos.analytics.decoding.values import Position
+from loggos.analytics.decoding.positions import Position
 from loggos.base.plurals import counted
 from loggos.client.errors import SqlError
+
+if TYPE_CHECKING:
+    from loggos.analytics.decoding.shapes import Shape
 
 MISFIT: Final = "loggos_misfit"  # takes a `Misfit` as JSON and whether it is allowed, and returns true
 COUNT_MAX: Final = 100_000  # in all. DuckDB may evaluate a field twice, so counting has to remember the positions.

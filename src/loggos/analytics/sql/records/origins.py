@@ -6,19 +6,22 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
 from contextlib import ExitStack
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import duckdb
-import pyarrow as pa
 
-from loggos.analytics.decoding.columns import Column
-from loggos.analytics.decoding.formats import Hints
-from loggos.analytics.decoding.shapes import Shape
-from loggos.analytics.decoding.types import Type
-from loggos.analytics.decoding.values import Records
 from loggos.analytics.sql.language.statements import TableName, quote_name
 from loggos.analytics.sql.records.scans import Batches, Scans
 from loggos.analytics.sql.sources import Sources
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from loggos.analytics.decoding.columns import Column
+    from loggos.analytics.decoding.formats import Hints
+    from loggos.analytics.decoding.shapes import Shape
+    from loggos.analytics.decoding.types import Type
+    from loggos.analytics.decoding.values import Records
 
 # The first step of a read ends at either limit, after a fraction of a second. It is all that DESCRIBE and most previews read.
 STEP_RECORDS: Final = 20_000
@@ -97,11 +100,6 @@ class Origin(ABC):
     def former_shape(self) -> Shape:
         """Return the shape of some records that are no rows. It only supplies columns, which are NULL in every row."""
         return Shape()
-
-
-def records_of(batch: pa.RecordBatch) -> Records:
-    """Parse the documents of a batch."""
-    return Records(batch[DOCUMENT], batch[PARTITION], batch[OFFSET])
 
 
 def sparse_texts(array: pa.Array) -> dict[int, str]:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Generator, Iterator
+from typing import TYPE_CHECKING
 
-import pyarrow as pa
+if TYPE_CHECKING:
+    import pyarrow as pa
 
-Batches = Generator[pa.RecordBatch]
+type Batches = Generator[pa.RecordBatch]
 
 
 class Scans:
@@ -56,4 +58,6 @@ class _Table:
         return self._schema.__arrow_c_schema__()
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        import pyarrow as pa  # Every statement has `Scans`, and one without any scan starts sooner without Arrow.
+
         return pa.RecordBatchReader.from_batches(self._schema, self._scan()).__arrow_c_stream__(requested_schema)

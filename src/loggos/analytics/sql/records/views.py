@@ -15,15 +15,16 @@ import pyarrow as pa
 from loggos.analytics.decoding.checks import ColumnChecks
 from loggos.analytics.decoding.columns import DECIMAL_DIGITS_MAX, Path
 from loggos.analytics.decoding.conversion import convert, sparse_array
+from loggos.analytics.decoding.positions import Position
 from loggos.analytics.decoding.shapes import DEPTH_MAX, Shape
 from loggos.analytics.decoding.types import ITEM, JSON, ListOf, MapOf, Scalar, StructOf, Type, arrow_field, dotted
-from loggos.analytics.decoding.values import Position, Records
+from loggos.analytics.decoding.values import Records
 from loggos.analytics.sql.language.plans import Plan
 from loggos.analytics.sql.language.statements import DIVIDES_INTEGERS, quote_name
 from loggos.analytics.sql.language.syntax import Select
-from loggos.analytics.sql.records.inference import Field, Inference, unreadable_rows
+from loggos.analytics.sql.records.inference import Field, Inference, records_of, unreadable_rows
 from loggos.analytics.sql.records.misfits import MISFIT, Misfit, Misfits
-from loggos.analytics.sql.records.origins import DOCUMENT, MISFIT_OF, OFFSET, PARTITION, Origin, records_of, sparse_texts
+from loggos.analytics.sql.records.origins import DOCUMENT, MISFIT_OF, OFFSET, PARTITION, Origin, sparse_texts
 from loggos.analytics.sql.records.scans import Batches
 from loggos.client.errors import SqlError
 

@@ -18,7 +18,7 @@ from functools import reduce
 from operator import or_
 from typing import Any, Final, NamedTuple
 
-from loggos.analytics.sql.file_access.files import FILE
+from loggos.analytics.sql.file_access.column_names import FILE
 from loggos.analytics.sql.language.statements import quote_name, quote_text
 from loggos.analytics.sql.text_files.column_uses import Use
 from loggos.analytics.sql.text_files.lookalikes import LOOKALIKE, NO_VALUE, PADDED, SIGNED

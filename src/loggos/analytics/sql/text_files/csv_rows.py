@@ -13,8 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
-from loggos.analytics.sql.file_access.column_names import check_spellings
-from loggos.analytics.sql.file_access.files import FILE
+from loggos.analytics.sql.file_access.column_names import FILE, check_spellings
 from loggos.analytics.sql.file_access.partitions import Partition
 from loggos.analytics.sql.records.scans import Batches
 from loggos.base.errors import InputError

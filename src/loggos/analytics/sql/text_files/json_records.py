@@ -11,10 +11,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from loggos.analytics.decoding.positions import FILE_PARTITION
 from loggos.analytics.decoding.shapes import Shape
 from loggos.analytics.decoding.types import Type
-from loggos.analytics.decoding.values import FILE_PARTITION, Records
-from loggos.analytics.sql.file_access.files import COPY_PREFIX, FILE
+from loggos.analytics.decoding.values import Records
+from loggos.analytics.sql.file_access.column_names import FILE
+from loggos.analytics.sql.file_access.listing import COPY_PREFIX
 from loggos.analytics.sql.file_access.partitions import Partition, partitions_of
 from loggos.analytics.sql.language.statements import TableName, quote_name, quote_text
 from loggos.analytics.sql.records.origins import DOCUMENT, OFFSET, PARTITION, UNREADABLE, Context, Origin

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import duckdb
 
-from loggos.analytics.sql.file_access.files import COPY_PREFIX, FILE, ClusterFiles
-from loggos.analytics.sql.file_access.listing import Listing, as_named_by_duckdb, for_duckdb
+from loggos.analytics.sql.file_access.column_names import FILE
+from loggos.analytics.sql.file_access.listing import COPY_PREFIX, Listing, as_named_by_duckdb, for_duckdb
 from loggos.analytics.sql.file_access.partitions import HIVE_OPTIONS, partitions_of
 from loggos.analytics.sql.file_access.references import Call
 from loggos.analytics.sql.language.statements import TableName, call_sql, literal, quote_name, quote_text, select_sql
@@ -73,28 +73,21 @@ _TEXT: Final = re.compile(r"VARCHAR|TEXT|STRING|CHAR|ENUM", re.IGNORECASE)
 
 
 class TextFiles:
-    """The views of one session's CSV and JSON files. Call `begin_statement` and `end_statement` around each statement."""
+    """The views of one statement's CSV and JSON files. `cancelled` ends their reads, and `close` deletes their copies."""
 
-    def __init__(self, database: Any, files: ClusterFiles, listing: Listing, warn: Warn, *, is_confined: bool) -> None:
+    def __init__(self, database: Any, listing: Listing, warn: Warn, cancelled: threading.Event, *, is_confined: bool) -> None:
         self._database = database
-        self._files = files
         self._warn = warn
         self._is_confined = is_confined
         self._listing = listing
-        self._scans = Scans()  # of the running statement, like the rest
+        self._scans = Scans()
         self._copies = ExitStack()
         self._copied_bytes = 0
-        self._cancelled = threading.Event()
-
-    def begin_statement(self, cancelled: threading.Event) -> None:
-        """Take the event that cancels the next statement."""
         self._cancelled = cancelled
 
-    def end_statement(self) -> None:
+    def close(self) -> None:
         """Delete the statement's temporary files."""
-        self._files.copies.clear()
         self._copies.close()
-        self._copied_bytes = 0
 
     def define(self, view: TableName, call: Call, paths: list[str], usage: Usage, context: Context) -> JsonOrigin | None:
         """Define a view of the files `paths`, or return the origin from which the caller defines it. Raises SqlError."""
@@ -391,17 +384,14 @@ class TextFiles:
         return self._copy(path.removesuffix(".gz").removesuffix(".zst"), blocks)
 
     def _copy(self, path: str, blocks: Iterator[bytes]) -> str:
-        url = COPY_PREFIX + path
-        while url in self._files.copies:
-            url = COPY_PREFIX + url
         copy = self._copies.enter_context(tempfile.TemporaryFile(prefix="loggos-sql-"))  # noqa: SIM115
         for block in blocks:
             self._copied_bytes += copy.write(block)
             if self._is_confined and self._copied_bytes > _CONFINED_COPY_BYTES:
                 raise SqlError(f"{path} is too large to be converted to UTF-8 here: run the query with `loggos sql`")
         copy.seek(0)
-        self._files.copies[url] = f"/dev/fd/{copy.fileno()}"  # It has no name, so a query that is killed leaves nothing behind.
-        return url
+        # The copy has no name, so a query that is killed leaves nothing behind.
+        return self._listing.add_copy(path, f"/dev/fd/{copy.fileno()}")
 
 
 def _delimiter(options: Mapping[str, Any]) -> str:
