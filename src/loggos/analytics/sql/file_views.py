@@ -29,7 +29,7 @@ from loggos.analytics.sql.parquet.late_paths import LatePaths
 from loggos.analytics.sql.records.origins import Context
 from loggos.analytics.sql.sources import Sources
 from loggos.analytics.sql.text_files.copy_from import check_headers, with_checked_rows, without_guessed_dates
-from loggos.analytics.sql.text_files.usage import Usage
+from loggos.analytics.sql.text_files.usage import Usage, saves_query
 from loggos.client.errors import SqlError
 
 if TYPE_CHECKING:
@@ -46,8 +46,6 @@ _SYNONYMS: Final = {
     "timestamp_format": "timestampformat",
 }
 _GUESSES: Final = "guesses the layout, the types and the order of day and month from a sample"
-# Matches the start of a statement that stores a query to run it later: PREPARE, or CREATE of a view, macro or function.
-_SAVES_QUERY: Final = re.compile(r"prepare |create (?:or replace )?(?:temp\w* )?(?:recursive )?(?:view|macro|function) ")
 
 
 class FileViews:
@@ -78,7 +76,9 @@ class FileViews:
         return [*(str(self._calls[table].patterns) for table in tables if table in self._calls), *direct]
 
     def commit(self) -> None:
-        """Complete the uploads to S3 of a statement that has succeeded, such as COPY TO. Raises SqlError."""
+        """Check the files of a statement that has succeeded, and complete its uploads to S3. Raises SqlError."""
+        if self._text:
+            self._text.check_grown_files()
         self._listing.commit()
 
     def end_statement(self) -> None:
@@ -98,8 +98,7 @@ class FileViews:
         statement = with_checked_rows(statement, self._check_copy)
         check_headers(self._database, statement)
         statement = without_guessed_dates(self._database, statement, self._warn)
-        is_saved = _SAVES_QUERY.match(" ".join(words_of(statement))) is not None
-        return self._rewrite(statement, parameters, is_saved=is_saved)
+        return self._rewrite(statement, parameters, is_saved=saves_query(statement))
 
     def define(self, view: TableName, usage: Usage, context: Context) -> JsonOrigin | None:
         """Define one of the views that `rewrite` has returned, and return None. Raises SqlError.

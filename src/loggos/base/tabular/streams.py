@@ -11,8 +11,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import IO, Final
 
-from fsspec.compression import compr
-
 from loggos.base.errors import InputError
 from loggos.base.extras import install_advice
 from loggos.base.tabular.encoding import decode
@@ -47,6 +45,8 @@ def decompressed(file: IO[bytes], path: str, head_bytes: int) -> Iterator[tuple[
 
 
 def _decompress(file: IO[bytes], compression: str, path: str) -> IO[bytes]:
+    from fsspec.compression import compr  # Importing fsspec takes as long as reading a small file.
+
     if compression == "zip":
         archive = zipfile.ZipFile(file)
         names = [name for name in archive.namelist() if not name.endswith("/") and not name.startswith("__MACOSX")]

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 # The first step of a read ends at either limit, after a fraction of a second. It is all that DESCRIBE and most previews read.
 STEP_RECORDS: Final = 20_000
 STEP_BYTES: Final = 16 << 20
+KEY_FUNCTIONS: Final = ("json_keys", "json_exists", "json_each", "json_tree", "to_json")  # They tell absent from null.
 WARN: Final = "loggos_warn"  # an SQL function that takes a warning and any value of the row, and returns true
 
 # Columns of batches that no query sees.

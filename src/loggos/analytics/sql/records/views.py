@@ -24,12 +24,11 @@ from loggos.analytics.sql.language.statements import DIVIDES_INTEGERS, quote_nam
 from loggos.analytics.sql.language.syntax import Select
 from loggos.analytics.sql.records.inference import Field, Inference, records_of, unreadable_rows
 from loggos.analytics.sql.records.misfits import MISFIT, Misfit, Misfits
-from loggos.analytics.sql.records.origins import DOCUMENT, MISFIT_OF, OFFSET, PARTITION, Origin, sparse_texts
+from loggos.analytics.sql.records.origins import DOCUMENT, KEY_FUNCTIONS, MISFIT_OF, OFFSET, PARTITION, Origin, sparse_texts
 from loggos.analytics.sql.records.scans import Batches
 from loggos.client.errors import SqlError
 
 UNSEEN: Final = "loggos unseen"  # in a probe, a column that stands for the fields of records that have not been read
-KEY_FUNCTIONS: Final = ("json_keys", "json_exists", "json_each", "json_tree", "to_json")  # They tell absent from null.
 _NO_FIELDS: Final = "NULL::JSON AS json"  # A view needs a column, and DuckDB gives an empty file this one.
 Kinds = Mapping[tuple[str, Path], str]  # as which kind to read a mixed field, by table and path
 Fields = Mapping[str, tuple[Type, Shape | None]]

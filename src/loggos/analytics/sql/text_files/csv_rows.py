@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -16,6 +15,7 @@ from pyarrow import csv
 from loggos.analytics.sql.file_access.column_names import FILE, check_spellings
 from loggos.analytics.sql.file_access.partitions import Partition
 from loggos.analytics.sql.records.scans import Batches
+from loggos.analytics.sql.text_files.chunks import search
 from loggos.base.errors import InputError
 from loggos.base.tabular.delimited import SAMPLE_ROWS, CsvReader, Dialect, Row, delimiter_of, header_index
 from loggos.base.tabular.encoding import decode
@@ -63,10 +63,8 @@ def read_text(file: IO[bytes], path: str, encoding: str = "") -> Iterator[str]:
 
 def has_word(text: bytes, stems: Mapping[str, str]) -> bool:
     """Do what the function of that name in extra_rows.py does, several times faster. RE2 is quick only with one stem at once."""
-    offsets = pa.py_buffer(array("i", [0, len(text)]))
-    searched = pa.Array.from_buffers(pa.binary(), 1, [None, offsets, pa.py_buffer(text)])  # without a copy
     patterns = (f"(?i){stem}{rest}" if stem.isalpha() else f"{stem}(?i:{rest})" for stem, rest in stems.items())
-    return any(pc.match_substring_regex(searched, pattern)[0].as_py() for pattern in patterns)
+    return any(search(text, pattern) for pattern in patterns)
 
 
 def detect_delimiter(texts: Iterator[str], path: str) -> str:
@@ -106,6 +104,7 @@ class _TableReader(RecordReader):
     _search = staticmethod(has_word)
     _option = staticmethod(_sql_option)
     spelled: Sequence[str] = ()  # the header's names, before they are made distinct
+    keeps_rows = True  # Otherwise the rows are checked, but the tables are empty.
     layout = Layout((), "", is_quoted=True, has_header=True, is_plain=False)
 
     def _create_reader(self, group: list[str]) -> tuple[CsvReader, int]:
@@ -129,6 +128,8 @@ class _TableReader(RecordReader):
             if isinstance(record, BadRecord):
                 advice = "correct it, or pass read_csv one of comment='#', quote=, escape=, null_padding=true and totals='skip'"
                 raise InputError(f"{self._source}: {record.why}: {advice}")
+        if not self.keeps_rows:  # Converting them would import pandas, if that is installed.
+            return [pa.Table.from_arrays([pa.nulls(0, pa.string())] * len(self._names), self._names)]
         return [pa.Table.from_pylist(records, pa.schema([(name, pa.string()) for name in self._names]))]
 
     def _may_end_with_extra_row(self, table: pa.Table) -> bool:
@@ -202,7 +203,7 @@ class CsvRows:
         self._parts = dict(recorded)
         if options.header is None:
             self._parts |= detected_layouts([path for path in paths if path not in recorded], self._lines, _sql_option)
-        headers = {path: table.column_names for path in paths for table in islice(self._tables(path, HEAD_LINES), 1)}
+        headers = {path: table.column_names for path in paths for table in islice(self._tables(path, only_header=True), 1)}
         check_spellings(self._spelled)
         names: dict[str, str] = {}
         for name in chain.from_iterable(headers.values()):
@@ -232,11 +233,12 @@ class CsvRows:
     def _lines(self, path: str) -> Iterator[str]:
         return split_lines(self._read(path), path, _LINE_CHARS_MAX)
 
-    def _tables(self, path: str, group_lines: int = GROUP_LINES) -> Iterator[pa.Table]:
+    def _tables(self, path: str, *, only_header: bool = False) -> Iterator[pa.Table]:
         options = self.options_for(path)
         reader: Any = _TableReader(self._lines(path), path, options, _LINE_CHARS_MAX, self._warn)
+        reader.keeps_rows = not only_header
         folders = {each.name: pa.scalar(each.text_in(path), pa.string()) for each in self.partitions}
-        for (cells,) in reader.blocks(group_lines):
+        for (cells,) in reader.blocks(HEAD_LINES if only_header else GROUP_LINES):
             digits = len(str(cells.num_columns - 1))
             given = [name.strip() if reader.layout.has_header else "" for name in cells.column_names]
             table = cells.rename_columns(_distinct([name or f"column{index:0{digits}}" for index, name in enumerate(given)]))

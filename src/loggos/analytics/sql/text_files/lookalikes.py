@@ -31,6 +31,8 @@ PADDED: Final = r"0\d+"
 SIGNED: Final = rf"\({_DIGITS}\)|{_DIGITS}-|[{_MINUS}]{_DIGITS}|-?[\x{{ff0c}}-\x{{ff19}}][\x{{ff0c}}-\x{{ff19}}.]*"
 _AMOUNT: Final = rf"[-{_MINUS}(<>~']?(?:{_CURRENCY})?[-{_MINUS}(]?{_DIGITS}(?:{_UNIT})?[-)]?|\+{_DIGITS}{_SPACE}?%"
 LOOKALIKE: Final = rf"{SIGNED}|{_AMOUNT}|(?:(?i:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?(?:{'|'.join(_DATES)})(?:,?[ T]\d.*)?"
+# No lookalike begins like this: a letter with which no month or weekday begins, or a single letter before a digit or a dash.
+NO_LOOKALIKE_START: Final = "[BCEGHIKLPQRUVXYZbceghiklpqruvxyz][a-z]|[A-Za-z][-_0-9]"
 NO_VALUE: Final = r"[-\x{2013}\x{2014}.?]+|#+|#[A-Z/0]+[!?]?|Err:\d+|(?i:null|none|nan|n[/.]?a\.?|undefined|unknown|\\n)"
 
 

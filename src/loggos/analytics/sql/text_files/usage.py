@@ -6,12 +6,14 @@ import re
 from collections.abc import Collection
 from typing import Any, Final, NamedTuple
 
-from loggos.analytics.sql.language.statements import TableName, words_of
+from loggos.analytics.sql.language.statements import ONLY_DESCRIBES, TableName, words_of
 from loggos.analytics.sql.text_files.column_uses import Uses, uses_of
 
 _PREVIEW_ROWS_MIN: Final = 5_000
 _DISPLAY: Final = re.compile(r"(?:select (?:\S+ [,.] )*\S+ )?from loggos_files_\d+ \. \S+(?: limit (?P<rows>\d+))?")
 _ONE_TABLE: Final = re.compile(r"(select .*) from loggos_files_\d+ \. \S+((?: (?:where|group|order|limit) .*)?)")
+_NEEDS_ALL_ROWS: Final = re.compile(r" (?:group by|order by|summarize|(?:count|sum|avg|min|max|median) \() ")
+_SAVES_QUERY: Final = re.compile(r"prepare |create (?:or replace )?(?:temp\w* )?(?:recursive )?(?:view|macro|function) ")
 _ANY_COLUMN: Final = re.compile(r"(?:select|distinct|all|by|[,.()]) \* | (?:from|table|columns|#|loggos_files_\d+) ")
 
 
@@ -19,6 +21,11 @@ def words_without_views(statement: str) -> list[str]:
     """Return the words of a rewritten statement, without the names of its files' views."""
     words = words_of(statement)
     return [word for word, schema in zip(words, ["", "", *words], strict=False) if not schema.startswith("loggos_files_")]
+
+
+def saves_query(statement: str) -> bool:
+    """Return whether a statement stores a query to run it later: PREPARE, or CREATE of a view, macro or function."""
+    return _SAVES_QUERY.match(" ".join(words_of(statement))) is not None
 
 
 class Usage(NamedTuple):
@@ -46,6 +53,14 @@ class Usage(NamedTuple):
         found = _DISPLAY.fullmatch(self._text())
         rows = (found["rows"] or self.rows_max) if found else None
         return None if rows is None else max(int(rows) + 1, _PREVIEW_ROWS_MIN)
+
+    def may_end_early(self) -> bool:
+        """Return whether the first rows of its tables may be enough for the statement. A wrong answer only costs time."""
+        text = f" {self._text()} "
+        if ONLY_DESCRIBES in self.words or " describe " in text or " limit 0 " in text or saves_query(self.statement):
+            return True
+        has_limit = self.rows_max is not None or "limit" in self.words or "fetch" in self.words
+        return has_limit and not _NEEDS_ALL_ROWS.search(text)
 
     def may_read(self, view: TableName, name: str) -> bool:
         """Return false if the statement certainly does not read a column."""

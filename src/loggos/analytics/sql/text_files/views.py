@@ -2,19 +2,21 @@
 
 A CSV view has two parts: a table of cells, and their conversion. The cells come from the reader of jobs, unless the query has
 an option that only DuckDB's reader knows, or the file is so regular that both agree.
-A file is scanned once for its types and again for the query, and never held in memory. JSON is typed like a topic.
+A file is scanned once for its types and again for the query, and never held in memory.
+JSON is typed like a topic, unless it is so regular that DuckDB's reader gives the same result.
 """
 
 from __future__ import annotations
 
+import codecs
 import os
 import re
 import tempfile
 import threading
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from functools import cache, partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import duckdb
 
@@ -23,13 +25,14 @@ from loggos.analytics.sql.file_access.listing import COPY_PREFIX, Listing, as_na
 from loggos.analytics.sql.file_access.partitions import HIVE_OPTIONS, partitions_of
 from loggos.analytics.sql.file_access.references import Call
 from loggos.analytics.sql.language.statements import TableName, call_sql, literal, quote_name, quote_text, select_sql
-from loggos.analytics.sql.records.origins import Context
+from loggos.analytics.sql.records.origins import KEY_FUNCTIONS, Context
 from loggos.analytics.sql.records.scans import Scans
 from loggos.analytics.sql.text_files.cell_types import CellTypes, Doubt, Spelling
+from loggos.analytics.sql.text_files.chunks import CHUNK_BYTES
 from loggos.analytics.sql.text_files.column_uses import Use, Uses
 from loggos.analytics.sql.text_files.csv_rows import BLOCK_BYTES, CsvRows, check_rows, detect_delimiter, read_text
-from loggos.analytics.sql.text_files.json_records import JsonOrigin
 from loggos.analytics.sql.text_files.regular_csv import regular_types
+from loggos.analytics.sql.text_files.regular_json import regular_columns
 from loggos.analytics.sql.text_files.usage import Usage
 from loggos.base.errors import InputError
 from loggos.base.tabular.delimited import UnclearFormat
@@ -40,7 +43,11 @@ from loggos.base.tabular.row_dicts import SKIP_MAX, CsvOptions
 from loggos.base.tabular.streams import compression_of, decompressed, has_cr_line_ends
 from loggos.client.errors import SqlError
 
+if TYPE_CHECKING:
+    from loggos.analytics.sql.text_files.json_records import JsonOrigin
+
 Warn = Callable[[str], None]
+_Sizes = dict[tuple[str, int], int]  # in bytes, by path and inode
 
 _CONFINED_COPY_BYTES: Final = 1 << 30  # of temporary files for one statement; the machine may be a node of the cluster
 _FORMATS: Final = ("timestampformat", "dateformat")
@@ -69,6 +76,7 @@ _ORIGIN_OPTIONS: Final = {
     *_FORMATS,
     *HIVE_OPTIONS,
 }
+_REGULAR_JSON_OPTIONS: Final = {"format", "union_by_name", "auto_detect", "sample_size", "maximum_sample_files"}
 _TEXT: Final = re.compile(r"VARCHAR|TEXT|STRING|CHAR|ENUM", re.IGNORECASE)
 
 
@@ -83,6 +91,7 @@ class TextFiles:
         self._scans = Scans()
         self._copies = ExitStack()
         self._copied_bytes = 0
+        self._proofs: list[tuple[_Sizes, Callable[[], bool]]] = []  # of JSON files, with a function that repeats each
         self._cancelled = cancelled
 
     def close(self) -> None:
@@ -98,6 +107,8 @@ class TextFiles:
                 rows, columns = self._csv(view, call, paths, usage)
             elif others := call.options.keys() - _SPLITTING_OPTIONS - _ORIGIN_OPTIONS:
                 rows, columns = self._duckdb_json(call, paths, min(others))
+            elif regular := self._regular_json(view, call, paths, usage):
+                rows, columns = regular
             else:
                 return self._json_origin(context, call, paths, usage.column_uses(self._database, view))
         except (InputError, OSError) as error:
@@ -255,9 +266,8 @@ class TextFiles:
             return None
         by_file = []
         for path in paths:
-            is_readable = not re.search(r"[*?\[]|\.zst$", path) and self._duckdb_decodes(path)
-            blocks = map(str.encode, self._read(path))
-            types = regular_types(blocks, layout, unused, scan.options_for(path)) if is_readable else None
+            is_readable = self._may_be_regular(path, codecs.BOM_UTF8)
+            types = regular_types(self._pieces(path), layout, unused, scan.options_for(path)) if is_readable else None
             if not types:
                 return None
             by_file.append(types)
@@ -319,7 +329,43 @@ class TextFiles:
     def _has_column(self, rows: str, name: str) -> bool:
         return name.lower() in map(str.lower, self._types(rows))
 
+    def _regular_json(self, view: TableName, call: Call, paths: list[str], usage: Usage) -> tuple[str, dict[str, str]] | None:
+        """Return SQL for the rows and columns of DuckDB's reader, if the files are regular JSON Lines."""
+        options = call.options
+        are_lines = options.get("format", "auto") in ("auto", "nd", "newline_delimited")
+        if not are_lines or options.keys() - _REGULAR_JSON_OPTIONS or partitions_of(paths, options):
+            return None
+        if usage.may_end_early() or any(word in usage.words for word in ("filename", FILE, *KEY_FUNCTIONS)):
+            return None
+        # A file in S3 is not downloaded twice.
+        if not all(("://" not in path or path.startswith("loggos://")) and self._may_be_regular(path) for path in paths):
+            return None
+        may_read = cache(partial(usage.may_read, view))
+        uses = usage.column_uses(self._database, view)
+
+        def prove() -> dict[str, str]:
+            return regular_columns(map(self._pieces, paths), may_read, uses)
+
+        sizes = _local_sizes(paths)
+        types = prove()
+        if not types:
+            return None
+        self._proofs.append((sizes, lambda: types.items() <= prove().items()))
+        reading = {"format": "newline_delimited", "records": "true", "columns": types, "hive_partitioning": False}
+        return call_sql("read_json", paths, reading), {name: quote_name(name) for name in types}
+
+    def check_grown_files(self) -> None:
+        """Raise SqlError if a JSON file has grown since its types were proven, by records that DuckDB may have rounded."""
+        for sizes, still_holds in self._proofs:
+            current = _local_sizes(path for path, _ in sizes)
+            grown = [path for (path, inode), size in sizes.items() if current.get((path, inode), size) != size]
+            if grown and not still_holds():
+                raise SqlError(f"{grown[0]} changed while it was read: run the query again")
+            sizes.update(current)
+
     def _json_origin(self, context: Context, call: Call, paths: list[str], uses: Uses) -> JsonOrigin:
+        from loggos.analytics.sql.text_files.json_records import JsonOrigin  # A query on regular files starts sooner without it.
+
         options = {name: value for name, value in call.options.items() if name in _SPLITTING_OPTIONS}
         # DuckDB would take a line of a job's output that is an array, as a tuple is, for several records.
         are_lines = "ndjson" in call.function or all(map(is_part, paths))
@@ -350,6 +396,19 @@ class TextFiles:
                     raise InterruptedError
                 yield block
 
+    def _pieces(self, path: str) -> Iterator[bytes]:
+        """Yield a file's decompressed bytes for a proof. The first piece is small, because it is looked at closely."""
+        with self._listing.open(path) as file, decompressed(file, path, BLOCK_BYTES) as (content, head):
+            yield head
+            while piece := content.read(CHUNK_BYTES):
+                if self._cancelled.is_set():
+                    raise InterruptedError
+                yield piece
+
+    def _may_be_regular(self, path: str, mark: bytes = b"") -> bool:
+        """Return whether DuckDB and a proof can both read a file as it is. It may begin with the byte order mark `mark`."""
+        return not re.search(r"[*?\[]|\.zst$", path) and self._duckdb_decodes(path, mark)
+
     def _rereadable(self, path: str) -> str:
         """Return the path, or that of a copy if it is a pipe."""
         if "://" in path or os.path.isfile(path):
@@ -368,12 +427,12 @@ class TextFiles:
         with self._listing.open(path) as file, decompressed(file, path, BLOCK_BYTES) as (_, head):
             return head
 
-    def _duckdb_decodes(self, path: str) -> bool:
+    def _duckdb_decodes(self, path: str, mark: bytes = b"") -> bool:
         if path.endswith(".zst"):  # Python needs a package for it
             return True
         with self._listing.open(path) as file:
             is_known = compression_of(file.read(16)) == ("gzip" if path.endswith(".gz") else "")
-        head = self._head(path)
+        head = self._head(path).removeprefix(mark)
         return is_known and not has_cr_line_ends(head) and encoding_of(head) == ("utf-8", 0) and b"\0" not in head
 
     def _decodable(self, path: str, encoding: str) -> str:
@@ -392,6 +451,15 @@ class TextFiles:
         copy.seek(0)
         # The copy has no name, so a query that is killed leaves nothing behind.
         return self._listing.add_copy(path, f"/dev/fd/{copy.fileno()}")
+
+
+def _local_sizes(paths: Iterable[str]) -> _Sizes:
+    sizes = {}
+    for path in paths:
+        with suppress(OSError):  # It is a URL, or has been deleted.
+            status = os.stat(path)
+            sizes[path, status.st_ino] = status.st_size
+    return sizes
 
 
 def _delimiter(options: Mapping[str, Any]) -> str:
