@@ -1,4 +1,7 @@
-"""How commands find and connect to the brokers of Loggos or another Kafka."""
+"""How commands find and connect to the brokers of Loggos or another Kafka.
+
+The clients are imported on use, because `loggos sql` has these options and often needs no broker.
+"""
 
 from __future__ import annotations
 
@@ -19,16 +22,11 @@ from loggos.base.task_identity import task_cluster, task_kafka_settings
 from loggos.cli.cluster_choice import KAFKA_VARIABLE, NO_CHOICE, ClusterChoice
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.framework import ADDRESSES, ClusterOption, OptionGroup
-from loggos.cli.probe import require_brokers, require_cluster, require_service
 from loggos.cli.record_options import KafkaConfigOption, read_kafka_config
-from loggos.client.resolver.probe import node_configuration, parse_cluster
-from loggos.protocols.kafka.client import Kafka, KafkaFailure
-from loggos.protocols.kafka.errors import Code
-from loggos.security.denials import with_names
-from loggos.security.kafka_settings import librdkafka_settings, missing_route
 
 if TYPE_CHECKING:
     from loggos.client.streams.topic import Topic
+    from loggos.protocols.kafka.client import Kafka
 
 _KAFKA_HELP = f"Address of any broker, of Loggos or another Kafka [default: ${KAFKA_VARIABLE}, unless --cluster is given]"
 TopicName = Annotated[str, Argument(metavar="TOPIC", help="Name of the topic")]
@@ -41,6 +39,7 @@ def kafka_settings(config: Path, option: str = "--kafka-config") -> dict[str, st
 
 def require_configured(servers: str, settings: dict[str, str]) -> str:
     """Return `servers` if a broker accepts these settings. librdkafka would retry a rejected sign-in until its timeout."""
+    from loggos.protocols.kafka.client import Kafka, KafkaFailure
     from loggos.protocols.kafka.client_security import UnsupportedMechanismError
 
     try:
@@ -55,6 +54,9 @@ def require_configured(servers: str, settings: dict[str, str]) -> str:
 
 def brokers_of(cluster: ClusterChoice) -> str:
     """Ask the nodes of a Loggos cluster for the addresses of its brokers."""
+    from loggos.cli.probe import require_brokers, require_cluster, require_service
+    from loggos.client.resolver.probe import node_configuration, parse_cluster
+
     addresses = parse_cluster(cluster.hosts)
     require_cluster(",".join(addresses), cluster.profile)
 
@@ -92,6 +94,8 @@ class BrokerOptions(OptionGroup):
     @cached_property
     def servers(self) -> str:
         """The brokers' addresses. Raises CommandError if none can be reached."""
+        from loggos.cli.probe import require_brokers
+
         config = self.kafka_config
         named = self.kafka
         if not (self.cluster.hosts or self.cluster.is_named) and named is None:
@@ -105,6 +109,8 @@ class BrokerOptions(OptionGroup):
     @cached_property
     def direct_servers(self) -> str:
         """The brokers' addresses, for a client that cannot use SSH. Raises CommandError if none can be reached without."""
+        from loggos.security.kafka_settings import missing_route
+
         if reason := missing_route(self.cluster.profile, self.servers):
             raise CommandError(Situation.NO_SSH, reason)
         return self.servers
@@ -112,11 +118,17 @@ class BrokerOptions(OptionGroup):
     @property
     def settings(self) -> dict[str, str]:
         """The librdkafka settings with which to connect."""
+        from loggos.security.kafka_settings import librdkafka_settings
+
         return kafka_settings(self.kafka_config) if self.kafka_config else librdkafka_settings(self.cluster.profile)
 
     @contextmanager
     def admin(self, *, topic: str = "", group: str = "") -> Iterator[Kafka]:
         """Yield a Kafka admin connection. If the broker does not know or denies `topic` or `group`, the error names it."""
+        from loggos.protocols.kafka.client import Kafka, KafkaFailure
+        from loggos.protocols.kafka.errors import Code
+        from loggos.security.denials import with_names
+
         profile = None if self.kafka_config else self.cluster.profile
         with Kafka(self.servers, profile=profile, settings=self.settings) as kafka:
             try:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
+from importlib import import_module
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final
 
@@ -26,9 +27,11 @@ from loggos.cli.sql_output import FORMATS, choose_output, run_and_print
 from loggos.client.resolver.target import CLUSTER_VARIABLE
 
 if TYPE_CHECKING:
+    from loggos.analytics.decoding.formats import RegistrySettings
     from loggos.analytics.decoding.schema_store import SchemaOptions
     from loggos.analytics.sql.sources import Sources
 
+_TEXT_FILE: Final = re.compile(r"[._](?:csv|tsv|json|ndjson)", re.IGNORECASE)
 _NO_SIGNAL: Final = b"\0"
 _STATEMENTS_BYTES_MAX: Final = 64 << 20
 _SINCE_HELP: Final = "Read only the records from this long ago (30m, 2h, 7d) or this time in UTC (2026-01-31T12:00)"
@@ -66,14 +69,15 @@ def sql(
     if text is None and output is not None:
         raise ConfigError("--output needs a query: give it as an argument, or with --file")
 
-    from loggos.analytics.decoding.formats import RegistrySettings
     from loggos.analytics.sql.session import SqlSession
 
-    sources = _sources(brokers, schema_options(schema, registry))
-    with (
-        SqlSession(sources, since, warn, allow_misfits=allow_misfits, registry=RegistrySettings.for_option(registry)) as session,
-        interruptible(session.interrupt) as settle,
-    ):
+    sources = _sources(brokers, schema_options(schema, registry) if schema or registry is not None else None)
+    settings = _registry_settings(registry)
+    with ThreadPoolExecutor(1) as thread:  # DuckDB takes 50 ms to start, and does not hold Python's lock meanwhile.
+        opening = thread.submit(SqlSession, sources, since, warn, allow_misfits=allow_misfits, registry=settings)
+        if _TEXT_FILE.search(text or ""):
+            import_module("loggos.analytics.sql.text_files.views")
+    with opening.result() as session, interruptible(session.interrupt) as settle:
         if text is None:
             from loggos.cli.sql_prompt import Prompt
 
@@ -82,7 +86,16 @@ def sql(
             run_and_print(session, text, parameters, destination)
 
 
-def _sources(brokers: BrokerOptions, schemas: SchemaOptions) -> Sources:
+def _registry_settings(urls: str | None) -> RegistrySettings | None:
+    """Return the settings for --registry. Without it, a topic's reader takes them from the environment."""
+    if urls is None:
+        return None
+    from loggos.analytics.decoding.formats import RegistrySettings
+
+    return RegistrySettings.for_option(urls)
+
+
+def _sources(brokers: BrokerOptions, schemas: SchemaOptions | None) -> Sources:
     """Return the sources for --cluster and --kafka. Brokers that the user has named are not combined with a guessed cluster."""
     from loggos.analytics.sql.standalone import standalone_sources
 

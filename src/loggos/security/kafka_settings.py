@@ -5,12 +5,14 @@ from __future__ import annotations
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from loggos.base.addresses import split_address
 from loggos.base.task_identity import rejection_in_task
 from loggos.security.node_location import LOCAL_CLIENT_ID
-from loggos.security.profile import InnerProfile, Profile
+
+if TYPE_CHECKING:
+    from loggos.security.profile import Profile
 
 _WRONG_SECRET: Final = "the user name or the secret is wrong"  # how a Loggos broker's rejection begins
 _FOREIGN_CERTIFICATE: Final = "certificate verify failed"  # OpenSSL's words
@@ -21,6 +23,8 @@ def librdkafka_settings(profile: Profile | None) -> dict[str, str]:
     """Return the settings with which librdkafka uses TLS and signs in as the profile's user, or none without a profile."""
     if profile is None:
         return {}
+    from loggos.security.profile import InnerProfile  # It imports `ssl`, which a command without a profile may not need.
+
     local = {"client.id": LOCAL_CLIENT_ID} if isinstance(profile, InnerProfile) else {}
     return {"ssl.ca.pem": profile.ca, **local, **_sasl_settings(profile.user, profile.secret)}
 

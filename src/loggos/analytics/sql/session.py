@@ -43,7 +43,6 @@ from loggos.analytics.sql.text_files.usage import Usage, words_without_views
 from loggos.base.durations import duration_in_ms
 from loggos.base.errors import LoggosError
 from loggos.base.extras import missing_extra
-from loggos.client import kafka_admin
 from loggos.client.errors import SqlError
 
 if TYPE_CHECKING:
@@ -412,6 +411,8 @@ def list_tables(sources: Sources, warn: Callable[[str], None]) -> list[TableName
 
 
 def _topics(sources: Sources) -> list[str]:
+    from loggos.client import kafka_admin
+
     with sources.kafka() as kafka:
         return [row["topic"] for row in kafka_admin.topics(kafka)]
 

@@ -1,4 +1,7 @@
-"""Where a query's data is, and as which user it is read. Nothing is contacted until a statement needs it."""
+"""Where a query's data is, and as which user it is read. Nothing is contacted until a statement needs it.
+
+Each client is also imported only then, so that a query on local files starts sooner.
+"""
 
 from __future__ import annotations
 
@@ -6,19 +9,18 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, ExitStack
 from typing import TYPE_CHECKING, Any
 
-from loggos.analytics.decoding.schema_store import SchemaOptions, admin_client, load_schema
 from loggos.base.addresses import join_address
 from loggos.client.errors import ConnectError, SqlError
-from loggos.client.resolver.listeners import read_settings, split_cluster
-from loggos.protocols.kafka.client import Kafka
 from loggos.security.kafka_settings import librdkafka_settings, missing_route
 
 if TYPE_CHECKING:
     from loggos.analytics.decoding.schema import TopicSchema
+    from loggos.analytics.decoding.schema_store import SchemaOptions
     from loggos.analytics.tables.pointers import Connection
     from loggos.client.admin_api import AdminClient
     from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.client.fleet.api import FleetClient
+    from loggos.protocols.kafka.client import Kafka
     from loggos.security.profile import Profile
 
 
@@ -63,12 +65,17 @@ class Sources:
 
     def kafka(self) -> Kafka:
         """Return a new Kafka admin client with the consumers' TLS and user, for a `with` block."""
+        from loggos.analytics.decoding.schema_store import admin_client
+        from loggos.protocols.kafka.client import Kafka
+
         if self._profile is not None and librdkafka_settings(self._profile).items() <= self.kafka_settings.items():
             return Kafka(self.brokers(), profile=self._profile)
         return admin_client(self.brokers(), self.kafka_settings)
 
     def schema(self, topic: str) -> TopicSchema:
         """Return the schema with which to read a topic. Each call asks a broker, unless `schema_options` has the schema."""
+        from loggos.analytics.decoding.schema_store import load_schema
+
         return load_schema(topic, self.direct_brokers(), self.kafka_settings, self.schema_options)
 
     def fleet(self) -> FleetClient:
@@ -109,6 +116,7 @@ class Sources:
 
     def _setting(self, key: str, service: str) -> list[tuple[str, str]]:
         """Return the host of each node that has this setting, with its value. Raises ConnectError if there is none."""
+        from loggos.client.resolver.listeners import read_settings, split_cluster
         from loggos.client.transport import describe_connect_error, describe_failures
 
         found = []

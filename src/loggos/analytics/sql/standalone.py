@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from loggos.analytics.decoding.schema_store import SchemaOptions
 from loggos.analytics.sql.sources import Sources
 
 if TYPE_CHECKING:
+    from loggos.analytics.decoding.schema_store import SchemaOptions
     from loggos.client.cluster import Cluster
     from loggos.security.profile import Profile
 

@@ -14,7 +14,7 @@ from itertools import accumulate, islice
 from typing import Final
 
 import pyarrow as pa
-import pyarrow.compute as pc
+from pyarrow._compute import MatchSubstringOptions, call_function  # as in pyarrow.compute, which takes 50 ms to import
 
 CHUNK_BYTES: Final = 2 << 20  # Arrow compiles an expression for each call, and RE2 builds its automaton again.
 LINE_BYTES_MAX: Final = 512 << 10  # A line of twice this length is still below DuckDB's limits.
@@ -31,11 +31,12 @@ class Irregular(Exception):
     """The proof fails, so the file needs the careful reader, which also reports any error in it."""
 
 
-def search_each(texts: Sequence[bytes], pattern: str) -> list[bool]:
-    """Return for each text whether the pattern occurs in it. The pattern stands for bytes. A single text is not copied."""
+def search_each(texts: Sequence[bytes], pattern: str, *, is_unicode: bool = False) -> list[bool]:
+    """Return for each text whether the pattern occurs in it. Unless it `is_unicode`, the pattern stands for bytes."""
     offsets = pa.py_buffer(array("i", [0, *accumulate(map(len, texts))]))
-    searched = pa.Array.from_buffers(pa.binary(), len(texts), [None, offsets, pa.py_buffer(b"".join(texts))])
-    return list(pc.match_substring_regex(searched, pattern).to_pylist())
+    data = pa.py_buffer(b"".join(texts))  # A single text is not copied.
+    searched = pa.Array.from_buffers(pa.string() if is_unicode else pa.binary(), len(texts), [None, offsets, data])
+    return list(call_function("match_substring_regex", [searched], MatchSubstringOptions(pattern)).to_pylist())
 
 
 def search(text: bytes, pattern: str) -> bool:

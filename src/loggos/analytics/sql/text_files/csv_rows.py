@@ -9,7 +9,6 @@ from itertools import chain, islice
 from typing import IO, Any, Final, NamedTuple
 
 import pyarrow as pa
-import pyarrow.compute as pc
 from pyarrow import csv
 
 from loggos.analytics.sql.file_access.column_names import FILE, check_spellings
@@ -146,12 +145,12 @@ class _TableReader(RecordReader):
         if dialect.padded or not dialect.delimiter.isascii() or text.startswith("\ufeff"):
             return None
         mark = rf"\x{ord(dialect.delimiter):02x}"
-        if pc.match_substring_regex(text, rf"(?:^|[\r\n]){mark}+(?:[\r\n]|$)").as_py():
+        data = text.encode()
+        if search(data, rf"(?:^|[\r\n]){mark}+(?:[\r\n]|$)"):
             return None
         cells = rf'^(?:(?:"(?:[^"]|"")*"|[^"\r\n{mark}]*)[\r\n{mark}])*$'
-        if '"' in text and not (dialect.quoted and pc.match_substring_regex(text, cells).as_py()):
+        if '"' in text and not (dialect.quoted and search(data, cells)):
             return None
-        data = text.encode()
         with suppress(pa.ArrowInvalid):
             return csv.read_csv(
                 pa.BufferReader(data),

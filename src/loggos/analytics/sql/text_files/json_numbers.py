@@ -5,8 +5,13 @@ from __future__ import annotations
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from loggos.analytics.sql.text_files.lookalikes import LOOKALIKE, NO_VALUE, matching
+from loggos.analytics.sql.text_files.lookalikes import LOOKALIKE, NO_VALUE
 from loggos.client.errors import SqlError
+
+
+def _matching(texts: pa.Array, pattern: str) -> pa.Array:
+    """Return the texts that match a pattern as a whole, apart from spaces around them."""
+    return texts.filter(pc.match_substring_regex(texts, f"^ *(?:{pattern}) *$"))
 
 
 class TextCensus:
@@ -21,10 +26,10 @@ class TextCensus:
 
     def add(self, texts: pa.Array) -> None:
         """Count a batch of distinct strings."""
-        values = matching(texts, LOOKALIKE)
+        values = _matching(texts, LOOKALIKE)
         others = texts.filter(pc.invert(pc.is_in(texts, values)))
         self._values += len(values)
-        self._words += len(others) - len(matching(others, f"{NO_VALUE}|"))
+        self._words += len(others) - len(_matching(others, f"{NO_VALUE}|"))
         self._lengths.update(pc.if_else(pc.ascii_is_decimal(texts), pc.binary_length(texts), 0).unique().to_pylist())
         if len(values) and not self._example:
             self._example = repr(values[0].as_py()[:40])

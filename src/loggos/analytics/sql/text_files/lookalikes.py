@@ -7,9 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import pyarrow as pa
-import pyarrow.compute as pc
-
 # Unicode's own classes, such as \pL, would take longer to compile than a small query runs.
 _LETTER: Final = r"[A-Za-zµÀ-\x{1fff}\x{3000}-\x{fe00}]"
 _SPACE: Final = r"[ \x{a0}\x{2009}\x{202f}]"
@@ -34,8 +31,3 @@ LOOKALIKE: Final = rf"{SIGNED}|{_AMOUNT}|(?:(?i:mon|tue|wed|thu|fri|sat|sun)[a-z
 # No lookalike begins like this: a letter with which no month or weekday begins, or a single letter before a digit or a dash.
 NO_LOOKALIKE_START: Final = "[BCEGHIKLPQRUVXYZbceghiklpqruvxyz][a-z]|[A-Za-z][-_0-9]"
 NO_VALUE: Final = r"[-\x{2013}\x{2014}.?]+|#+|#[A-Z/0]+[!?]?|Err:\d+|(?i:null|none|nan|n[/.]?a\.?|undefined|unknown|\\n)"
-
-
-def matching(texts: pa.Array, pattern: str) -> pa.Array:
-    """Return the texts that match a pattern as a whole, apart from spaces around them."""
-    return texts.filter(pc.match_substring_regex(texts, f"^ *(?:{pattern}) *$"))

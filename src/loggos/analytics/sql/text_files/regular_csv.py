@@ -9,26 +9,24 @@ from __future__ import annotations
 import codecs
 import io
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
 import pyarrow as pa
-import pyarrow.compute as pc
-from pyarrow import csv
 
 from loggos.analytics.sql.text_files.chunks import (
-    CHUNK_BYTES,
     DATE,
     TIMESTAMP,
     TIMESTAMPTZ,
     Irregular,
     search,
+    search_each,
     unusual,
     whole_lines,
 )
 from loggos.analytics.sql.text_files.csv_rows import BLOCK_BYTES, HEAD_LINES, Layout, has_word
-from loggos.analytics.sql.text_files.lookalikes import LOOKALIKE, NO_VALUE, matching
+from loggos.analytics.sql.text_files.lookalikes import LOOKALIKE, NO_VALUE
 from loggos.base.errors import InputError
 from loggos.base.tabular.delimited import CsvReader, Dialect, Row
 from loggos.base.tabular.extra_rows import ExtraRows
@@ -159,13 +157,8 @@ class _Rows:
     def _widen(self, block: bytes) -> None:
         if not self.is_regular(block):
             raise Irregular
-        cells = csv.read_csv(
-            pa.BufferReader(self.line_end + block),  # Arrow would drop a leading byte order mark.
-            csv.ReadOptions(column_names=self._layout.names, use_threads=False, block_size=CHUNK_BYTES),
-            csv.ParseOptions(delimiter=self._layout.delimiter),
-            csv.ConvertOptions(column_types=dict.fromkeys(self._layout.names, pa.string())),
-        )
-        self.spellings = list(map(_widened, self.spellings, cells.columns, strict=False))
+        columns = zip(*(row.cells for row in self._parsed(block) if row.cells), strict=True)
+        self.spellings = list(map(_widened, self.spellings, columns, strict=True))
 
     def _matches(self, lines: bytes, spellings: list[_Spelling]) -> bool:
         mark = rf"\x{ord(self._layout.delimiter):02x}"
@@ -178,15 +171,19 @@ class _Rows:
         return search(lines, f"^(?:(?:{mark.join(cells)})?{self.line_end.decode()})*$")
 
 
-def _widened(spelling: _Spelling, cells: pa.ChunkedArray) -> _Spelling:
-    def all_match(pattern: str) -> bool:
-        return bool(pc.all(pc.match_substring_regex(cells, f"^(?:{pattern.replace(_CHARACTER, '.')}|)$")).as_py())
+def _widened(spelling: _Spelling, column: Sequence[str]) -> _Spelling:
+    if spelling is _OTHER:
+        return spelling
+    cells = list(map(str.encode, set(column)))
 
-    if spelling is _OTHER or all_match(spelling.pattern):
+    def all_match(pattern: str) -> bool:
+        return all(search_each(cells, f"^(?:{pattern.replace(_CHARACTER, '.')}|)$", is_unicode=True))
+
+    if all_match(spelling.pattern):
         return spelling
     wider = next((each for each in _WIDER.get(spelling, ()) if all_match(each.pattern) and not all_match(each.unclear)), _OTHER)
     if wider is _WORDS:  # Cells such as "5 kg" have letters too.
-        distinct = cells.unique()
-        if 3 * len(matching(distinct, f"{LOOKALIKE}|{NO_VALUE}")) >= len(distinct):
+        lookalikes = sum(search_each(cells, f"^ *(?:{LOOKALIKE}|{NO_VALUE}) *$", is_unicode=True))
+        if 3 * lookalikes >= len(cells):
             return _OTHER
     return wider
