@@ -40,7 +40,7 @@ SUFFIXES: Final = {"csv": "csv|tsv", "json": "json|jsonl|ndjson", "parquet": "pa
 _S3_SCHEMES: Final = ("s3://", "s3a://")
 _QUERY_STARTS: Final = ("select", "from", "with", "(", "describe", "summarize")
 # Matches a URL, and a call of one of DuckDB's readers whose path is anything but one string.
-_MAY_HAVE_URL: Final = re.compile(r"://|(?:read_\w+|parquet_\w+|query\w*|glob|sniff_csv|_scan)\b(?!\('[^']*'[,)])", re.IGNORECASE)
+_MAY_HAVE_URL: Final = re.compile(r"""(?i)://|(?:read_\w+|parquet_\w+|query\w*|glob|sniff_csv|_scan)"?\s*\((?!'[^']*'[,)])""")
 _KINDS: Final = {stat.S_IFDIR: "directory", stat.S_IFREG: "file"}  # fsspec's names for the types of entries
 
 

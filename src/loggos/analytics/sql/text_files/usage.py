@@ -64,6 +64,7 @@ class Usage(NamedTuple):
 
     def may_read(self, view: TableName, name: str) -> bool:
         """Return false if the statement certainly does not read a column."""
-        found = _ONE_TABLE.fullmatch(self._text().replace("count ( * )", "count"))
+        text = self._text().removeprefix("explain ").removeprefix("analyze ")
+        found = _ONE_TABLE.fullmatch(text.replace("count ( * )", "count"))
         is_named = name.lower() in self.words or view.name.lower() in self.words  # The latter is the whole row.
         return is_named or not found or not self._is_direct(view) or bool(_ANY_COLUMN.search(f"{found[1]}{found[2]} "))
