@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import signal
@@ -29,6 +30,7 @@ from loggos.client.resolver.target import CLUSTER_VARIABLE
 if TYPE_CHECKING:
     from loggos.analytics.decoding.formats import RegistrySettings
     from loggos.analytics.decoding.schema_store import SchemaOptions
+    from loggos.analytics.sql.session import SqlSession
     from loggos.analytics.sql.sources import Sources
 
 _TEXT_FILE: Final = re.compile(r"[._](?:csv|tsv|json|ndjson)", re.IGNORECASE)
@@ -69,21 +71,30 @@ def sql(
     if text is None and output is not None:
         raise ConfigError("--output needs a query: give it as an argument, or with --file")
 
-    from loggos.analytics.sql.session import SqlSession
-
     sources = _sources(brokers, schema_options(schema, registry) if schema or registry is not None else None)
-    settings = _registry_settings(registry)
-    with ThreadPoolExecutor(1) as thread:  # DuckDB takes 50 ms to start, and does not hold Python's lock meanwhile.
-        opening = thread.submit(SqlSession, sources, since, warn, allow_misfits=allow_misfits, registry=settings)
-        if _TEXT_FILE.search(text or ""):
-            import_module("loggos.analytics.sql.text_files.views")
-    with opening.result() as session, interruptible(session.interrupt) as settle:
+    session = _open_session(text or "", sources, since, allow_misfits, _registry_settings(registry))
+    with session, interruptible(session.interrupt) as settle:
         if text is None:
             from loggos.cli.sql_prompt import Prompt
 
             Prompt(session, destination, parameters, settle).run()
         else:
             run_and_print(session, text, parameters, destination)
+
+
+def _open_session(
+    text: str, sources: Sources, since: str | None, allow_misfits: bool, registry: RegistrySettings | None
+) -> SqlSession:
+    """Return a new session. While DuckDB starts, without Python's lock, import the readers that `text` seems to need."""
+    from loggos.analytics.sql.session import SqlSession
+
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # NumPy would start a spinning thread on each core, which no query uses.
+    with ThreadPoolExecutor(1) as thread:
+        opening = thread.submit(SqlSession, sources, since, warn, allow_misfits=allow_misfits, registry=registry)
+        if _TEXT_FILE.search(text):
+            import_module("loggos.analytics.sql.text_files.views")
+    gc.freeze()  # spares the garbage collections at exit the imported objects
+    return opening.result()
 
 
 def _registry_settings(urls: str | None) -> RegistrySettings | None:
