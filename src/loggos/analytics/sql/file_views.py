@@ -66,6 +66,10 @@ class FileViews:
         self._parquet: list[tuple[Call, ParquetFiles]] = []  # the Parquet files that the running statement reads
         self._cancelled = threading.Event()  # is set to cancel the running statement
 
+    def mount(self) -> None:
+        """Let DuckDB read `loggos://` URLs that are not in a statement's text, such as those of a table's data files."""
+        self._listing.mount()
+
     def has_view(self, table: TableName) -> bool:
         """Return whether `rewrite` has returned this view."""
         return table in self._calls

@@ -367,6 +367,7 @@ class SqlSession:
             raise SqlError(missing_extra("reading a table", "sql"))
         from loggos.analytics.sql.cluster_data.tables import TableOrigin  # Importing pyiceberg takes longer than most queries.
 
+        self._file_views.mount()
         return TableOrigin(context, table)
 
     def _system_rows(self, table: TableName, since_ms: int | None) -> Any:

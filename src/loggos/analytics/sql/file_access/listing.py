@@ -61,9 +61,9 @@ class Listing:
         self._is_confined = is_confined
         self._found: dict[tuple[str, str], Sizes] = {}  # the results of `find`, by pattern and format
         if is_confined:  # The session is about to lock its settings.
-            self._mount()
+            self.mount()
 
-    def _mount(self) -> ClusterFiles:
+    def mount(self) -> ClusterFiles:
         """Give DuckDB the file systems for URLs, and return the cluster's. A query on local files starts sooner without them."""
         if self._cluster is None:
             from loggos.analytics.sql.file_access.files import ClusterFiles
@@ -76,7 +76,7 @@ class Listing:
 
     def add_copy(self, path: str, copy: str) -> str:
         """Return a URL under which DuckDB reads the local file `copy` in place of `path`, until the statement ends."""
-        self._mount()
+        self.mount()
         url = COPY_PREFIX + path
         while url in self._copies:
             url = COPY_PREFIX + url
@@ -86,7 +86,7 @@ class Listing:
     def begin_statement(self, statement: str) -> None:
         """Prepare for the URLs that a statement may use, and note whether it changes how `s3://` URLs are read."""
         if _MAY_HAVE_URL.search(statement) or next(iter(words_of(statement)), "") not in _QUERY_STARTS:
-            self._mount()
+            self.mount()
         if self._s3:
             self._s3.note(statement)
 
@@ -111,13 +111,13 @@ class Listing:
         """Return the files of a format, in the order of their paths. Raises SqlError if a folder cannot be listed."""
         if (pattern, format) not in self._found:
             if "://" in pattern:
-                self._mount()
+                self.mount()
             try:
                 self._found[pattern, format] = self._find(pattern, format)
             except OSError as error:
                 raise SqlError(f"cannot list {pattern}: {_reason(error)}") from None
             for path in filter(needs_alias, self._found[pattern, format]):
-                self._mount()
+                self.mount()
                 self._copies[for_duckdb(path)] = path
         return self._found[pattern, format]
 
@@ -139,7 +139,7 @@ class Listing:
         """Open a file that `find` has returned."""
         file: IO[bytes]
         if path.startswith("loggos://"):
-            file = self._mount().open(path)
+            file = self.mount().open(path)
         elif self._is_confined:
             raise duckdb.PermissionException(path)
         elif self._s3 and path.startswith(_S3_SCHEMES):
@@ -157,7 +157,7 @@ class Listing:
     def _find(self, pattern: str, format: str) -> Sizes:
         """List a pattern without the cache: in the cluster, in S3, or else on the local disk or through DuckDB."""
         if pattern.startswith("loggos://"):
-            fs, path = self._mount().resolve(pattern)
+            fs, path = self.mount().resolve(pattern)
             found = self._search(nullcontext(fs), path, "loggos://", format)
             self._listed.update(found)
         elif self._s3 and self._is_in_s3(pattern):
