@@ -143,6 +143,11 @@ def test_a_type_widens_in_a_later_chunk(compare, suffix):
     assert compare("csv", "SELECT sum(n) FROM F", "n,other\n" + f"1,{LONG}\n" * count + "0.5,x", suffix=suffix)
 
 
+@pytest.mark.parametrize("selected", ["read_json", "read_json.*", "COLUMNS('a')", "#1", "*"])
+def test_a_column_is_typed_if_a_query_reads_it_without_its_name(compare, selected):
+    assert compare("json", f"SELECT {selected} FROM F", lines("1"))
+
+
 @pytest.mark.parametrize("header", ['"n,1",s', "n,s"])
 def test_duckdb_reads_a_csv_file_with_a_byte_order_mark(compare, header):
     assert compare("csv", "FROM F", f"\ufeff{header}\r\n1,a\r\n2,b\r\n")

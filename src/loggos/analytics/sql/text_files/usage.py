@@ -66,5 +66,6 @@ class Usage(NamedTuple):
         """Return false if the statement certainly does not read a column."""
         text = self._text().removeprefix("explain ").removeprefix("analyze ")
         found = _ONE_TABLE.fullmatch(text.replace("count ( * )", "count"))
-        is_named = name.lower() in self.words or view.name.lower() in self.words  # The latter is the whole row.
+        names_whole_row = view.name.lower() in words_without_views(self.statement)
+        is_named = name.lower() in self.words or names_whole_row
         return is_named or not found or not self._is_direct(view) or bool(_ANY_COLUMN.search(f"{found[1]}{found[2]} "))
