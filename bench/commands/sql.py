@@ -33,7 +33,11 @@ SELECT range AS id, 'c' || hash(range) % 10000 AS customer, ['books', 'games', '
 FROM range({start}, {end})
 """
 QUERY: Final = "SELECT department, sum(cents) AS cents FROM '{path}' GROUP BY ALL ORDER BY ALL"
-DUCKDB: Final = "import duckdb, json, sys; print(json.dumps(duckdb.sql(sys.argv[1]).fetchall()))"
+DUCKDB: Final = """
+import duckdb, json, sys
+duckdb.execute("SET enable_progress_bar = false")  # After 2 s it would be printed before the answer.
+print(json.dumps(duckdb.sql(sys.argv[1]).fetchall()))
+"""
 
 
 def _measure(path: Path, repeats: int, result: report.BenchReport) -> dict[str, list[float]]:
