@@ -139,7 +139,9 @@ class SessionApi:
         require(self._context.access, call, FleetRight.EXEC, prefix_of(name) if specs else name)
         if not specs:
             return find_rows(machine, call, name).name
-        return min(specs, key=lambda spec: (spec.name != scoped(name, "web"), spec.code is None, spec.kind, not spec.routes)).name
+        web = scoped(name, "web")
+        lasting = [spec for spec in specs if not spec.is_temporary] or specs
+        return min(lasting, key=lambda spec: (spec.name != web, spec.code is None, spec.kind, not spec.routes)).name
 
     async def _open(self, call: Call, arguments: OpenSession) -> None:
         await self._start(call, arguments, "fleet exec", lambda source: session_spec(source, arguments))
