@@ -53,6 +53,7 @@ def first_commands(readme: str) -> dict[str, str]:
     """Return the README's first command for each phase, without its comment."""
     blocks = re.findall(r"^```sh\n(.*?)^```", readme, re.M | re.S)
     lines = [line.partition(" # ")[0].strip() for line in "".join(blocks).splitlines()]
+    lines = [line.replace("python3 -m venv", CREATE) for line in lines]  # so that an earlier commit gets the same Python
     return {phase: next(line for line in lines if line.startswith(phase)) for phase in PHASES}
 
 

@@ -19,6 +19,7 @@ def test_the_first_run_follows_the_first_screen_of_the_readme():
     readme = (Path(__file__).parents[2] / "README.md").read_text("utf-8")
     commands = first_commands(readme)
     assert (commands[INSTALL], commands[UP]) == ("pip install .", "loggos up")
+    assert first_commands(readme.replace("python3.14 -m", "python3 -m")) == commands
     assert f"{ACTIVATE}\n" in readme and f"# prints: {RESPONSE}" in readme
 
 
