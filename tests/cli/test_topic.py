@@ -8,6 +8,7 @@ import json
 import os
 import zlib
 from collections.abc import Iterator
+from itertools import chain
 from typing import Any
 
 import pytest
@@ -173,7 +174,7 @@ class EndlessLine(io.RawIOBase):
 def test_reading_stops_at_a_line_that_no_broker_accepts(is_raw: bool) -> None:
     pipe = EndlessLine()
     lines = InputLines(io.BufferedReader(pipe, 1 << 16), is_raw=is_raw)
-    assert list(lines) == [b"one", b"two"]
+    assert list(chain.from_iterable(lines)) == [b"one", b"two"]
     assert "line 3 is too large" in str(lines.failure) and pipe.read_bytes < 101 << 20
 
 
@@ -196,14 +197,16 @@ class Pipe(io.RawIOBase):
 def test_a_pipe_yields_each_line_on_arrival_and_all_before_a_fault(fault: bytes) -> None:
     pipe = Pipe(b"\xef", b"\xbb\xbfone\n", b"two\nthr", b"ee\nfour\nfi" + fault + b"ve\nsix\n")
     lines = InputLines(io.BufferedReader(pipe))
-    assert [(line, len(pipe.chunks)) for line in lines] == [(b"one", 2), (b"two", 1), (b"three", 0), (b"four", 0)]
+    arrivals = [(line, len(pipe.chunks)) for batch in lines for line in batch]
+    assert arrivals == [(b"one", 2), (b"two", 1), (b"three", 0), (b"four", 0)]
     assert "line 5 has" in str(lines.failure)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 def test_lines_that_span_blocks_arrive_whole(encoding: str) -> None:
     texts = ["é" * 70_001, "", "x" * 65_535, "y" * 65_536, "東" * 50_000]
-    assert list(InputLines(io.BytesIO("\n".join(texts).encode(encoding)))) == [text.encode() for text in texts]
+    lines = InputLines(io.BytesIO("\n".join(texts).encode(encoding)))
+    assert list(chain.from_iterable(lines)) == [text.encode() for text in texts]
 
 
 def test_send_uses_the_chosen_partitioner(cluster: Cluster) -> None:

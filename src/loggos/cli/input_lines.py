@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from io import BufferedIOBase
-from itertools import chain
 from typing import IO, Final, cast
 
 from loggos.base.errors import InputError
@@ -17,31 +16,44 @@ _ADVICE: Final = "convert it to UTF-8, or pass --raw to send its bytes as they a
 
 
 class InputLines:
-    """Yields each line without its line feed, as soon as it has arrived. It is in UTF-8, or unchanged with `is_raw`.
+    """Yields lists of lines without their line feeds, as soon as they have arrived. They are UTF-8, or unchanged with `is_raw`.
 
     Input is faulty if it is not text although it must be, or has a line that no broker accepts. Reading stops at the fault.
     A faulty text file yields nothing, and other input yields the lines before the fault. The iteration then ends without an
     exception, so that the sender can wait for those lines and count them, and `failure` has the error.
+
+    `on_progress` receives the bytes that have been read, and their total if the input is a text file.
     """
 
-    def __init__(self, stream: IO[bytes], *, is_raw: bool = False) -> None:
+    def __init__(
+        self, stream: IO[bytes], *, is_raw: bool = False, on_progress: Callable[[int, int | None], None] = lambda *_: None
+    ) -> None:
+        self._on_progress = on_progress
         self.failure: InputError | None = None
         self._stream = cast("BufferedIOBase", stream)
         self._is_raw = is_raw
 
-    def __iter__(self) -> Iterator[bytes]:
-        return chain.from_iterable(self._checked_batches())
-
-    def _checked_batches(self) -> Iterator[list[bytes]]:
+    def __iter__(self) -> Iterator[list[bytes]]:
         try:
-            if self._stream.seekable() and not self._is_raw:
-                start = self._stream.tell()
-                for _ in self._batches():
-                    pass
-                self._stream.seek(start)
-            yield from self._batches()
+            size = self._check_file() if self._stream.seekable() and not self._is_raw else None
+            yield from self._batches(self._counted(self._blocks(), size))
         except InputError as error:
             self.failure = error
+
+    def _check_file(self) -> int:
+        """Read the rest of a text file without consuming it, and return its size. Raises InputError if it is faulty."""
+        start = self._stream.tell()
+        for _ in self._batches(self._blocks()):
+            pass
+        end = self._stream.tell()
+        return end - self._stream.seek(start)
+
+    def _counted(self, blocks: Iterator[bytes], size: int | None) -> Iterator[bytes]:
+        done = 0
+        for block in blocks:
+            done += len(block)
+            self._on_progress(done, size)
+            yield block
 
     def _blocks(self) -> Iterator[bytes]:
         """Yield the input as it arrives. The first block is a line, so that it has all of a byte-order mark."""
@@ -50,9 +62,8 @@ class InputLines:
             yield first
             yield from iter(partial(self._stream.read1, _BLOCK_BYTES), b"")
 
-    def _batches(self) -> Iterator[list[bytes]]:
+    def _batches(self, blocks: Iterator[bytes]) -> Iterator[list[bytes]]:
         """Yield the lines that each block completes. Raises InputError."""
-        blocks = self._blocks()
         if not self._is_raw:
             blocks = map(str.encode, decode(blocks, "standard input", advice=_ADVICE, up_to_fault=True))
         number = 1

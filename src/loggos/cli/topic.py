@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 from urllib.parse import quote
@@ -29,6 +30,7 @@ from loggos.cli.framework import (
 from loggos.cli.input_lines import InputLines
 from loggos.cli.options import confirm
 from loggos.cli.probe import require_brokers, require_cluster, require_service
+from loggos.cli.progress_bar import progress_bar
 from loggos.cli.record_options import KafkaConfigOption
 from loggos.cli.tables import show
 from loggos.cli.topic_schema import schema_app
@@ -183,11 +185,12 @@ def send(
     Example: echo hello | loggos topic send orders --key customer-7
     """
     raw_key = None if key is None else os.fsencode(key)
-    with brokers.topic(name, partitioner) as topic:
-        lines = InputLines(sys.stdin.buffer, is_raw=raw)
-        records = lines if value is None else [os.fsencode(value)]
+    is_bulk = value is None and not sys.stdin.isatty()  # A bar would garble what the user types.
+    with brokers.topic(name, partitioner) as topic, progress_bar(is_bulk) as show:
+        lines = InputLines(sys.stdin.buffer, is_raw=raw, on_progress=partial(show, name))
+        batches = lines if value is None else [[os.fsencode(value)]]
         try:
-            count = topic.send_all(records, key=None if raw_key is None else lambda line: raw_key)
+            count = topic._send_batches([(raw_key, line) for line in batch] for batch in batches)
         except TopicError as error:
             if error.index is None:
                 raise

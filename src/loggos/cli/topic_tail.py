@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Callable
 from contextlib import closing
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -58,12 +59,11 @@ def tail(
         if decode:
             topic_schema = load_schema(name, brokers.direct_servers, brokers.settings, options)
             decoder = RecordDecoder(name, topic_schema, RegistrySettings.for_option(registry))
-        with located.topic(name) as topic, closing(topic._reader(group, start)) as reader:
+        with located.topic(name) as topic, closing(topic._reader(group, start, in_batches=True)) as reader:
             if decoder is None:
                 _print_stored(reader, timeout_s, as_json)
             else:
-                while (record := reader.next(timeout_s)) is not None:
-                    _print_decoded(record, reader.headers(), decoder, as_json)
+                _print_each(reader, timeout_s, lambda record: _decoded(record, reader.headers(), decoder, as_json))
     except FormatError as error:
         raise FormatError(f"{error}. --raw prints the stored bytes") from None
     except TopicError:
@@ -73,16 +73,29 @@ def tail(
 
 
 def _print_stored(reader: TopicReader[bytes], timeout_s: float | None, as_json: bool) -> None:
-    """Print the reader's records. The output is flushed before the reader waits, or counts a record as processed."""
     if as_json:
-        while (record := reader.next(timeout_s)) is not None:
-            print(json.dumps(_record_fields(record)), flush=not reader.has_next)
+        _print_each(reader, timeout_s, lambda record: json.dumps(_record_fields(record)))
     else:
         while values := reader.next_values(timeout_s):
             _print_line(b"\n".join([value or b"" for value in values]))
 
 
-def _print_decoded(record: Record[bytes], headers: list[tuple[str, bytes | None]], decoder: RecordDecoder, as_json: bool) -> None:
+def _print_each(reader: TopicReader[bytes], timeout_s: float | None, to_text: Callable[[Record[bytes]], str]) -> None:
+    """Print a line for each record. The lines of a batch are written before the reader waits, or counts them as processed."""
+    while (record := reader.next(timeout_s)) is not None:
+        lines = []
+        try:
+            lines.append(to_text(record))
+            while reader.has_next:
+                record = reader.next(timeout_s)
+                assert record is not None
+                lines.append(to_text(record))
+        finally:
+            if lines:
+                _print_line("\n".join(lines).encode())
+
+
+def _decoded(record: Record[bytes], headers: list[tuple[str, bytes | None]], decoder: RecordDecoder, as_json: bool) -> str:
     from loggos.analytics.decoding.readable import unescape
 
     parts = {"key": decoder.key(record.raw_key, headers)} if as_json else {}
@@ -92,9 +105,8 @@ def _print_decoded(record: Record[bytes], headers: list[tuple[str, bytes | None]
         warn(f"warning: the {part} at partition {record.partition}, offset {record.offset} is not decoded: {reason}")
     if as_json:
         fields = _record_fields(record) | {f"{part}_error": reason for part, reason in errors.items()}
-        print(json.dumps(fields | {part: decoded.text for part, decoded in parts.items()}), flush=True)
-    else:
-        _print_line(unescape(parts["value"].text or "").encode())
+        return json.dumps(fields | {part: decoded.text for part, decoded in parts.items()})
+    return unescape(parts["value"].text or "")
 
 
 def _print_line(data: bytes) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from loggos.base.errors import ClientError
 from loggos.client import NotSent, kafka_admin
 from loggos.client.streams.delivery import Delivery
 from loggos.client.streams.records import TopicError
@@ -55,6 +56,35 @@ def test_a_group_commits_only_the_values_that_were_processed(cluster: Cluster, a
         with closing(topic._reader(name, "earliest")) as reader:
             assert [reader.next_values(PATIENCE_S) for _ in range(3)] == [[b"0"], [b"1"], [b"2"]]
     assert kafka_admin.group(admin, name)["positions"][0]["offset"] == 2
+
+
+def test_a_group_that_reads_in_batches_commits_only_finished_ones(cluster: Cluster, admin: Kafka, name: str) -> None:
+    kafka_admin.create(admin, name, 3, 1, {})
+    with cluster.connect() as connected:
+        topic = connected.topic(name, int)
+        count = topic.send_all(range(3 * readers.BATCH_RECORDS_MAX), key=str)
+        with closing(topic._reader(name, "earliest", in_batches=True)) as reader:
+            finished = reader.next_values(PATIENCE_S) + reader.next_values(PATIENCE_S)
+            assert reader.next(PATIENCE_S) is not None
+        rest = [record.value for record in topic.read(name, timeout=0)]
+    assert sorted([*map(int, finished), *rest]) == list(range(count))
+
+
+def test_the_values_before_one_that_cannot_be_encoded_are_sent(cluster: Cluster, name: str) -> None:
+    with cluster.connect() as connected:
+        topic = connected.topic(name, Any)
+        with pytest.raises(ClientError, match="cannot serialize"):
+            topic.send_all([0, 1, object(), 3])
+        topic.send(4)
+        assert [record.value for record in topic.read(timeout=0)] == [0, 1, 4]
+
+
+def test_a_list_that_exceeds_the_producers_queue_keeps_its_order(cluster: Cluster, admin: Kafka, name: str) -> None:
+    kafka_admin.create(admin, name, 1, 1, {})
+    with cluster.connect() as connected:
+        topic = connected.topic(name, int, settings={"queue.buffering.max.messages": 7})
+        assert topic.send_all(range(30)) == 30
+        assert [record.value for record in topic.read(timeout=0)] == list(range(30))
 
 
 class ScriptedConsumer:

@@ -111,6 +111,7 @@ class FailingProducer:
         self.has_failed = False
         self._real = confluent_kafka.Producer(settings)
         self.poll = self._real.poll
+        self.list_topics = self._real.list_topics
         self.purge = self._real.purge
         created.append(self)
 
@@ -133,6 +134,24 @@ def test_a_producer_is_replaced_after_a_fatal_error(cluster: Cluster, name: str)
         created[0].has_failed = True
         assert [first.send(1).offset, second.send(1).offset] == [1, 1]
         assert len(created) == 2
+
+
+class InterruptedProducer(FailingProducer):
+    """A real producer in which Ctrl-C arrives while it takes a record."""
+
+    def produce(self, *arguments: Any, **options: Any) -> None:
+        super().produce(*arguments, **options)
+        raise KeyboardInterrupt
+
+
+@pytest.mark.slow
+def test_closing_after_ctrl_c_waits_for_just_the_queued_records(cluster: Cluster, name: str, caplog: Any) -> None:
+    interrupted_sender = partial(sender.RecordSender, producer=partial(InterruptedProducer, []))
+    with closing(topics.BrokerAccess(cluster.kafka, str, {}, interrupted_sender)) as brokers:
+        topic = topics.Topic(brokers, name, int)
+        with pytest.raises(KeyboardInterrupt):
+            topic.send_all([1, 2])
+    assert (topic._route.produced, topic._route.reported) == (1, 1) and "may be lost" not in caplog.text
 
 
 @pytest.mark.slow

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
@@ -11,12 +10,11 @@ from fsspec.callbacks import Callback
 
 from loggos.base.errors import ConfigError
 from loggos.cli.fs.shell import FsShell, parse_number
-from loggos.client.files.errors import printable
+from loggos.cli.progress_bar import ShowProgress, progress_bar
 from loggos.client.files.limits import IDLE_CONNECTIONS_MAX
 from loggos.client.files.transfers import Transfer, TransferQueue
 
 _THREADS_MAX: Final = 256
-ShowProgress = Callable[[str, int, int], None]  # takes a file name, the bytes copied, and the total bytes known so far
 
 
 class _ProgressCallback(Callback):  # type: ignore[misc]
@@ -52,25 +50,10 @@ class ShownTransfers(TransferQueue):
 
 
 @contextmanager
-def _progress_bar() -> Iterator[ShowProgress]:
-    if not sys.stderr.isatty():
-        yield lambda name, done, total: None
-        return
-    from rich import progress as bars
-    from rich.console import Console
-
-    title = bars.TextColumn("{task.description}", markup=False)
-    columns = title, bars.BarColumn(), bars.DownloadColumn(), bars.TransferSpeedColumn(), bars.TimeRemainingColumn()
-    with bars.Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task("", total=None)
-        yield lambda name, done, total: bar.update(task, description=f"{printable(name)[-30:]:<30}", completed=done, total=total)
-
-
-@contextmanager
 def open_transfers(shell: FsShell, threads: str | None) -> Iterator[ShownTransfers]:
     """Yield a queue of file copies, and wait for them at the end of the block. `threads` is the unparsed value of option -t."""
     count = parse_number(threads) if threads else IDLE_CONNECTIONS_MAX
     if not 1 <= count <= _THREADS_MAX:
         raise ConfigError(f"-t {threads} is not a valid number of threads: give 1 to {_THREADS_MAX}")
-    with _progress_bar() as show, ShownTransfers(shell, count, show) as transfers:
+    with progress_bar() as show, ShownTransfers(shell, count, show) as transfers:
         yield transfers

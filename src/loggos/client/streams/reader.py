@@ -2,7 +2,8 @@
 
 In a group, a record counts as processed when the next one is requested: if the program ends in between, the record is delivered
 again. Offsets are committed every few seconds and on close. A member takes one record at a time from librdkafka, because it must
-poll regularly to stay in its group. A reader without a group takes the records that have arrived in batches.
+poll regularly to stay in its group. A reader without a group takes the records that have arrived in batches. So does a member
+whose caller is quick and asks for that: a whole batch then counts as processed when a record after it is requested.
 
 The reader periodically checks the topic's id and partition count. Partitions that are added later, and a topic that is created
 again, are read from their beginning even with `start="latest"`, because all their records are newer than the reader.
@@ -82,6 +83,7 @@ class TopicReader[T]:
         group: str | None,
         start: str,
         settings: Mapping[str, Any],
+        in_batches: bool = False,
     ) -> None:
         if group == "":  # librdkafka would abort the process
             raise ClientError("the consumer group is empty: name one, or pass None to read without a group")
@@ -92,6 +94,7 @@ class TopicReader[T]:
         self._group = group
         self._start = start
         self._settings = settings
+        self._in_batches = in_batches or group is None
         self._closed = threading.Event()
         self._lock = threading.Lock()
         self._lookup = TopicLookup(servers, settings, self._closed)
@@ -106,7 +109,8 @@ class TopicReader[T]:
         self._has_warned = False  # whether unreachable brokers have been logged
         self._batch: deque[Any] = deque()  # the messages that the caller gets next
         self._failure: KafkaException | None = None  # the error that followed them
-        self._last: Any = None  # the message that the caller is processing
+        self._last: Any = None  # the message that `next` returned last
+        self._to_store: dict[int, Any] = {}  # in a group: the last message of each partition in the batch
 
     def next(self, timeout: float | None, is_last_wait: bool = True) -> Record[T] | None:
         """Return the next record, or None if none arrives within `timeout` seconds or the reader is closed.
@@ -128,7 +132,6 @@ class TopicReader[T]:
             if not self._advance(timeout, is_last_wait=True):
                 return []
             values = list(map(Message.value, self._batch))
-            self._last = self._batch[-1]
             self._batch.clear()
             return values
 
@@ -159,7 +162,7 @@ class TopicReader[T]:
             return []
 
     def _advance(self, timeout: float | None, is_last_wait: bool) -> bool:
-        """Count the last record as processed, wait for a batch if none is left, and return whether there is one."""
+        """If no record is left, count the batch as processed and wait for another. Return whether there is a record."""
         if self._batch:
             return not self._closed.is_set()
         deadline = math.inf if timeout is None else time.monotonic() + timeout
@@ -168,8 +171,10 @@ class TopicReader[T]:
                 raise self._failure
             if self._consumer is None and not self._start_consumer(deadline):
                 return False
-            self._store_last()
+            self._store_offsets()
             self._batch.extend(self._next_batch(deadline, is_last_wait))
+            if self._group is not None:
+                self._to_store = {message.partition(): message for message in self._batch}
         except KafkaException as error:
             user = self._settings.get("sasl.username", "")
             advice = kafka_advice(error.args[0].name(), "read", user=user, topic=self._topic, group=self._group or "")
@@ -197,9 +202,9 @@ class TopicReader[T]:
         return []
 
     def _batch_from(self, first: Any) -> list[Any]:
-        """Return the record `first` and, without a group, those that have arrived after it, up to the first error."""
+        """Return the record `first` and, when reading in batches, those that have arrived after it, up to the first error."""
         records = [first]
-        if self._group is not None:
+        if not self._in_batches:
             return records
         messages = self._consumer.consume(BATCH_RECORDS_MAX - 1, 0)
         if not self._unfetched and not any(map(Message.error, messages)):
@@ -275,14 +280,14 @@ class TopicReader[T]:
         key = None if raw_key is None else raw_key.decode("utf-8", "backslashreplace")  # Different keys stay different.
         return Record(value, key, message.partition(), message.offset(), at, raw_key, data is None)
 
-    def _store_last(self) -> None:
-        if self._last is not None and self._group is not None:
+    def _store_offsets(self) -> None:
+        for message in self._to_store.values():
             try:
-                self._consumer.store_offsets(message=self._last)
+                self._consumer.store_offsets(message=message)
             except KafkaException as error:
                 if error.args[0].code() not in (KafkaError._STATE, KafkaError._UNKNOWN_PARTITION):  # the partition was revoked
                     raise
-        self._last = None
+        self._to_store = {}
 
     # --- the consumer --------------------------------------------------------------------------------------------------------
 
@@ -331,6 +336,8 @@ class TopicReader[T]:
             self._consumer.subscribe([self._topic], on_assign=self._on_assign)
             self._await_first_fetch(set() if state is None else None)
         elif state is not None:
+            with suppress(KafkaException):  # An assignment whose leaders are unknown waits half a second for its offsets.
+                self._consumer.list_topics(self._topic, timeout=WAIT_S)
             self._assign(range(state.partitions))
 
     def _assign(self, numbers: range) -> None:

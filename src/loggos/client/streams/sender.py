@@ -17,7 +17,8 @@ import asyncio
 import logging
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from types import MethodType
 from typing import Any, Final
 
@@ -30,6 +31,7 @@ from loggos.client.streams.records import NotSent, TopicError
 from loggos.security.denials import kafka_advice
 
 POLL_S: Final = 0.1
+CONNECT_S: Final = 0.5  # how long a new producer may wait for metadata before it takes records
 CHECK_S: Final = 2.0  # how often the id of a topic with unacknowledged records is checked
 FLUSH_S: Final = 30.0  # how long closing or replacing a producer waits for its records
 GRACE_S: Final = 3.0  # how long replacing a producer waits for records whose topic was deleted
@@ -57,6 +59,7 @@ _OUTCOME_UNKNOWN: Final = (
     KafkaError._PURGE_INFLIGHT,
     KafkaError._FATAL,
 )
+RawRecord = tuple[bytes | None, bytes | None]  # a key and a value
 _logger = logging.getLogger("loggos.client")
 
 
@@ -83,9 +86,10 @@ class PolledProducer:
             self._on_broken()
 
     def _poll(self) -> None:
+        served = 0
         while self._is_polling or len(self.client):
             try:
-                self.client.poll(POLL_S)
+                served = self.client.poll(POLL_S / 10 if served else POLL_S)  # `stop` often follows the last report.
             except KafkaException as error:  # how confluent-kafka reports a fatal error
                 self.mark_broken(f"the producer failed ({error.args[0].str()})")
             if not self._is_polling:
@@ -135,19 +139,24 @@ class TopicRoute:
         """The producer's batch.size for this topic, in bytes, which is at most the topic's `max.message.bytes`."""
         return min(self.max_message_bytes or BATCH_BYTES, BATCH_BYTES)
 
-    def may_be_too_large(self, size: int) -> bool:
-        """Whether the topic is likely to reject a record whose key and value have `size` bytes."""
-        return size + BATCH_OVERHEAD_BYTES > (self.max_message_bytes or BATCH_BYTES)
+    def count_fitting(self, records: list[RawRecord]) -> int:
+        """Return how many records precede the first one that the topic is likely to reject for its size."""
+        size_max = (self.max_message_bytes or BATCH_BYTES) - BATCH_OVERHEAD_BYTES
+        for count, (key, value) in enumerate(records):
+            if len(key or b"") + len(value or b"") > size_max:
+                return count
+        return len(records)
 
 
 class RouteDelivery(Delivery):
     """The records that one call sends through `route`, whose producer stays the same while any of them is in flight."""
 
-    __slots__ = ("route",)
+    __slots__ = ("is_last_doubtful", "route")
 
     def __init__(self, route: TopicRoute) -> None:
         super().__init__()
         self.route = route
+        self.is_last_doubtful = False  # the latest record is probably too large for the topic
 
     def report(self, index: int, error: Any, message: Any) -> None:
         """Handle librdkafka's delivery report for record number `index`, in the producer's polling thread.
@@ -203,11 +212,12 @@ class RecordSender:
         with self._lock:
             return self._routes.setdefault((topic, route.settings_key), route)
 
-    def offer(self, delivery: RouteDelivery, key: bytes | None, value: bytes | None, began: float) -> bool:
-        """Queue the next Kafka record of `delivery` without blocking.
+    def offer(self, delivery: RouteDelivery, records: list[RawRecord], began: float) -> bool:
+        """Queue the leading `records` as the next ones of `delivery` without blocking, and remove them from the list.
 
-        Return False if the topic's producer is still being set up, is being replaced, or has a full queue. The caller must then
-        try again a little later. `began` is the monotonic time of its first try. Raises TopicError if the record is too large.
+        A record that is probably too large for the topic is queued alone. Return False if none was queued, because the topic's
+        producer is still being set up, is being replaced, or has a full queue. The caller must then try again a little later.
+        `began` is the monotonic time of its first try. Raises TopicError for the first record that cannot be sent.
         """
         route = delivery.route
         with self._lock:
@@ -220,18 +230,18 @@ class RecordSender:
                 return False
             if route.producer.is_broken:
                 return False
-            size = len(key or b"") + len(value or b"")
-            limit = route.max_message_bytes
-            if limit is not None and size > limit and not route.is_compressed:
-                if route.limit_read_at >= began:
-                    raise _too_large(route, size)
-                route.is_limit_wanted = True
-                self._work.set()
+            fitting = route.count_fitting(records)
+            if not fitting and not self._may_try_large(route, records[0], began):
                 return False
-            if not self._produce(route.producer, delivery, delivery.offered, key, value):
-                return False
-            delivery.offered += 1
-            return True
+            delivery.is_last_doubtful = not fitting
+            produced_before = route.produced
+            try:
+                self._produce(route.producer, delivery, delivery.offered, records[: fitting or 1])
+            finally:
+                count = route.produced - produced_before
+                delivery.offered += count
+            del records[:count]
+            return count > 0
 
     def close(self, timeout_s: float = FLUSH_S) -> None:
         """Wait for the records in flight, fail those that remain after `timeout_s`, and stop all threads."""
@@ -267,22 +277,37 @@ class RecordSender:
         route.requested_at = time.monotonic()
         self._work.set()
 
-    def _produce(
-        self, producer: PolledProducer, delivery: RouteDelivery, index: int, key: bytes | None, value: bytes | None
-    ) -> bool:
-        """Pass a record to librdkafka, whose delivery report goes to `delivery`. The caller must hold `self._lock`.
+    def _may_try_large(self, route: TopicRoute, record: RawRecord, began: float) -> bool:
+        """Return False if the topic's size limit must be read again first. Raises TopicError if the record exceeds it."""
+        size = _size(*record)
+        if route.max_message_bytes is None or size <= route.max_message_bytes or route.is_compressed:
+            return True
+        if route.limit_read_at >= began:
+            raise _too_large(route, size)
+        route.is_limit_wanted = True
+        self._work.set()
+        return False
 
-        Return False if the producer cannot take the record at present, because its queue is full or it must be replaced.
+    def _produce(self, producer: PolledProducer, delivery: RouteDelivery, first: int, records: Iterable[RawRecord]) -> bool:
+        """Pass records to librdkafka as those of `delivery` from number `first` on. The caller must hold `self._lock`.
+
+        Stop and return False if the producer cannot take a record at present, because its queue is full or it must be replaced.
         """
         route = delivery.route
+        produce = producer.client.produce
+        report = delivery.report
         try:
-            # MethodType binds `index` as functools.partial would, but allocates less for each record in flight.
-            producer.client.produce(route.topic, value, key, _ANY_PARTITION, MethodType(delivery.report, index))
+            for index, (key, value) in enumerate(records, first):
+                on_delivery = MethodType(report, index)  # like functools.partial, but allocates less
+                route.produced += 1  # Ctrl-C is raised as `produce` returns, when the record is already queued.
+                produce(route.topic, value, key, _ANY_PARTITION, on_delivery)
         except BufferError:
+            route.produced -= 1
             if len(producer.client):
                 return False
             raise TopicError(f"a record for {route.topic} exceeds the client setting queue.buffering.max.kbytes") from None
         except KafkaException as failure:
+            route.produced -= 1
             error = failure.args[0]
             if error.code() == KafkaError._FATAL or error.code() in _TOPIC_GONE:
                 producer.mark_broken(f"the producer was replaced ({error.str()})")
@@ -292,9 +317,8 @@ class RecordSender:
             elif "message.max.bytes" in route.settings:
                 reason = "it exceeds the client setting message.max.bytes"
             else:
-                reason = _beyond_brokers(len(key or b"") + len(value or b""))
+                reason = _beyond_brokers(_size(key, value))
             raise TopicError(f"a record for {route.topic} cannot be sent: {reason}") from None
-        route.produced += 1
         return True
 
     def _drain(self, is_busy: Callable[[], bool], timeout_s: float) -> None:
@@ -397,18 +421,31 @@ class RecordSender:
         key = (route.settings_key, route.batch_bytes)
         if key not in self._producers:
             settings = _producer_settings(route)
-            self._producers[key] = PolledProducer(new_client(self._producer_class, lookup.servers, settings), self._work.set)
+            client = new_client(self._producer_class, lookup.servers, settings)
+            _connect(client, route.topic)
+            self._producers[key] = PolledProducer(client, self._work.set)
         return self._producers[key]
 
     def _resend_records(self, route: TopicRoute, producer: PolledProducer) -> None:
         count = len(route.to_resend)
         for delivery, index, key, value in route.to_resend[:count]:
             try:
-                if not self._produce(producer, delivery, index, key, value):
+                if not self._produce(producer, delivery, index, [(key, value)]):
                     delivery.fail(index, TopicError(f"a record for {route.topic} was not written: the topic was deleted"))
             except TopicError as error:
                 delivery.fail(index, error)
         del route.to_resend[:count]
+
+
+def _connect(client: Any, topic: str) -> None:
+    """Have a new producer ask for its producer id at once, instead of half a second later.
+
+    librdkafka asks for it when metadata arrives, or else on a timer. The first metadata comes too early, because it closes the
+    bootstrap connection.
+    """
+    with suppress(KafkaException):  # The records' delivery reports show what is wrong.
+        for _ in range(2):
+            client.list_topics(topic, timeout=CONNECT_S)
 
 
 def _producer_settings(route: TopicRoute) -> dict[str, Any]:
@@ -426,6 +463,10 @@ def _fail_records_to_resend(route: TopicRoute, error: LoggosError) -> None:
     route.to_resend.clear()
 
 
+def _size(key: bytes | None, value: bytes | None) -> int:
+    return len(key or b"") + len(value or b"")
+
+
 def _beyond_brokers(size: int) -> str:
     return f"at {size:,} bytes it is too large for any topic: split it, or store it as a file and send the file's path"
 
@@ -441,7 +482,7 @@ def _too_large(route: TopicRoute, size: int) -> TopicError:
 def _failure(route: TopicRoute, producer: PolledProducer, error: Any, message: Any) -> TopicError:
     what = f"a record for {route.topic}"
     if error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
-        return _too_large(route, len(message.key() or b"") + len(message.value() or b""))
+        return _too_large(route, _size(message.key(), message.value()))
     if error.code() in _TOPIC_GONE:
         return TopicError(f"{what} was rejected: the topic does not exist: create it with `loggos topic create {route.topic}`")
     if error.code() in (KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT):

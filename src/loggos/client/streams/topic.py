@@ -6,7 +6,7 @@ import asyncio
 import math
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import cached_property
 from typing import Any, Final
@@ -14,13 +14,15 @@ from typing import Any, Final
 from loggos.base.errors import ClientError, LoggosError
 from loggos.client.streams.reader import IDLE_CHECK_S, TopicReader
 from loggos.client.streams.records import NotSent, Record, Sent, TopicError
-from loggos.client.streams.sender import FLUSH_S, RecordSender, RouteDelivery, TopicRoute
+from loggos.client.streams.sender import FLUSH_S, RawRecord, RecordSender, RouteDelivery, TopicRoute
 from loggos.client.timeouts import parse_timeout
 from loggos.client.value_codec import ValueCodec
 from loggos.security.kafka_settings import missing_route
 from loggos.security.profile import Profile
 
-TOPIC_IN_FLIGHT_MAX: Final = 100_000  # unacknowledged records of one send_all: as many as librdkafka queues
+TOPIC_IN_FLIGHT_MAX: Final = 50_000  # unacknowledged records of one send_all; librdkafka queues twice as many
+OFFER_BYTES: Final = 64 << 10  # of the values that are encoded before they are queued together
+OFFER_RECORDS: Final = 1_000  # the same in records; other threads wait about a millisecond for them
 Key = str | bytes
 PARTITIONERS: Final = {"crc32": "consistent_random", "murmur2": "murmur2_random"}  # ours → librdkafka's
 RETRY_S: Final = 0.005  # how soon a record is offered again
@@ -134,16 +136,35 @@ class _BaseTopic[T]:
     def _route(self) -> TopicRoute:
         return self._sender.route(self.name, self._settings)
 
-    def _encode(self, value: T, key: Key | None) -> tuple[bytes | None, bytes | None]:
+    def _encode(self, value: T, key: Key | None) -> tuple[bytes | None, bytes]:
         return _key_bytes(key), self._codec.encode_unbounded(value)
 
-    def _pending_max(self, delivery: RouteDelivery, key: bytes | None, value: bytes | None) -> int | None:
-        """Return how many records may be unacknowledged when `send_all` sends the next one, or None if it need not wait.
+    def _batches(self, values: Iterable[T], key: Callable[[T], Key] | None) -> Iterator[list[RawRecord]]:
+        """Encode the values. Those of an iterator come one at a time, because it may block before the next."""
+        count_max = OFFER_RECORDS if isinstance(values, Sequence) else 1
+        records: list[RawRecord] = []
+        size = 0
+        try:
+            for value in values:
+                record = self._encode(value, None if key is None else key(value))
+                records.append(record)
+                size += len(record[1])
+                if len(records) >= count_max or size >= OFFER_BYTES:
+                    yield records
+                    records = []
+                    size = 0
+        except Exception:
+            yield records  # The values before a faulty one are sent, wherever the batch began.
+            raise
+        yield records
 
-        That is 0 if the record is probably too large for the topic, so that no later record is written if this one is rejected.
+    def _pending_max(self, delivery: RouteDelivery) -> int | None:
+        """Return how many records may be unacknowledged when `send_all` sends the next ones, or None if it need not wait.
+
+        That is 0 after a record that is probably too large, so that no later record is written if this one is rejected.
         A full window drains by half, because waking for each acknowledgement would cost more than the record.
         """
-        if delivery.route.may_be_too_large(len(key or b"") + len(value or b"")):
+        if delivery.is_last_doubtful:
             return 0
         return TOPIC_IN_FLIGHT_MAX // 2 if delivery.offered - delivery.acknowledged >= TOPIC_IN_FLIGHT_MAX else None
 
@@ -164,8 +185,8 @@ class _BaseTopic[T]:
         reason = self._route.delay_reason or "check that its brokers are running"
         return NotSent(f"a record for {self.name} was not acknowledged in {timeout_s:g} s: {reason}")
 
-    def _reader(self, group: str | None, start: str) -> TopicReader[T]:
-        return TopicReader(self._brokers.servers, self.name, self._codec, group, start, self._settings)
+    def _reader(self, group: str | None, start: str, in_batches: bool = False) -> TopicReader[T]:
+        return TopicReader(self._brokers.servers, self.name, self._codec, group, start, self._settings, in_batches)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"
@@ -215,21 +236,7 @@ class Topic[T](_BaseTopic[T]):
         `key` is a function that returns a value's key. At the first failure the call stops, waits for the records in flight, and
         raises a `TopicError` whose `index` is the position of the failed value.
         """
-        delivery = RouteDelivery(self._route)
-        for value in values:
-            raw_key, data = self._encode(value, None if key is None else key(value))
-            try:
-                self._enqueue(delivery, raw_key, data, None)
-            except TopicError as error:
-                delivery.refuse(error)
-                break
-            pending_max = self._pending_max(delivery, raw_key, data)
-            if pending_max is not None:
-                delivery.finished(pending_max).result()
-            if delivery.error is not None:
-                break
-        delivery.finished().result()
-        return delivery.count()
+        return self._send_batches(self._batches(values, key))
 
     def read(
         self, group: str | None = None, *, start: str = "earliest", timeout: float | None = None
@@ -254,17 +261,34 @@ class Topic[T](_BaseTopic[T]):
         finally:
             reader.close()
 
+    def _send_batches(self, batches: Iterable[list[RawRecord]]) -> int:
+        delivery = RouteDelivery(self._route)
+        for records in batches:
+            while records and delivery.error is None:
+                try:
+                    self._enqueue(delivery, records, None)
+                except TopicError as error:
+                    delivery.refuse(error)
+                    break
+                pending_max = self._pending_max(delivery)
+                if pending_max is not None:
+                    delivery.finished(pending_max).result()
+            if delivery.error is not None:
+                break
+        delivery.finished().result()
+        return delivery.count()
+
     def _send(self, key: bytes | None, value: bytes | None, timeout_s: float | None) -> Sent:
         began = time.monotonic()
         delivery = RouteDelivery(self._route)
-        self._enqueue(delivery, key, value, timeout_s)
+        self._enqueue(delivery, [(key, value)], timeout_s)
         if not wait([delivery.finished()], None if timeout_s is None else max(began + timeout_s - time.monotonic(), 0.0)).done:
             raise self._timed_out(timeout_s)
         return delivery.position()
 
-    def _enqueue(self, delivery: RouteDelivery, key: bytes | None, value: bytes | None, timeout_s: float | None) -> None:
+    def _enqueue(self, delivery: RouteDelivery, records: list[RawRecord], timeout_s: float | None) -> None:
         began = time.monotonic()
-        while not self._sender.offer(delivery, key, value, began):
+        while not self._sender.offer(delivery, records, began):
             self._check_waiting(began, timeout_s)
             time.sleep(RETRY_S)
 
@@ -302,16 +326,16 @@ class AsyncTopic[T](_BaseTopic[T]):
         """Send `values` in batches and return their number. The arguments and exceptions are those of `Topic.send_all`."""
         delivery = RouteDelivery(self._route)
         yielded_at = time.monotonic()
-        for value in values:
-            raw_key, data = self._encode(value, None if key is None else key(value))
-            try:
-                await self._enqueue(delivery, raw_key, data)
-            except TopicError as error:
-                delivery.refuse(error)
-                break
-            pending_max = self._pending_max(delivery, raw_key, data)
-            if pending_max is not None:
-                await asyncio.wrap_future(delivery.finished(pending_max))
+        for records in self._batches(values, key):
+            while records and delivery.error is None:
+                try:
+                    await self._enqueue(delivery, records)
+                except TopicError as error:
+                    delivery.refuse(error)
+                    break
+                pending_max = self._pending_max(delivery)
+                if pending_max is not None:
+                    await asyncio.wrap_future(delivery.finished(pending_max))
             if delivery.error is not None:
                 break
             if time.monotonic() - yielded_at > TURN_S:
@@ -345,15 +369,15 @@ class AsyncTopic[T](_BaseTopic[T]):
         try:
             async with asyncio.timeout(timeout_s):
                 delivery = RouteDelivery(self._route)
-                await self._enqueue(delivery, key, value)
+                await self._enqueue(delivery, [(key, value)])
                 await asyncio.wrap_future(delivery.finished())
                 return delivery.position()
         except TimeoutError:
             raise self._timed_out(timeout_s) from None
 
-    async def _enqueue(self, delivery: RouteDelivery, key: bytes | None, value: bytes | None) -> None:
+    async def _enqueue(self, delivery: RouteDelivery, records: list[RawRecord]) -> None:
         began = time.monotonic()
         async with self._route.order_lock:
-            while not self._sender.offer(delivery, key, value, began):
+            while not self._sender.offer(delivery, records, began):
                 self._check_waiting(began, None)
                 await asyncio.sleep(RETRY_S)
