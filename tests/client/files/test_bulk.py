@@ -11,6 +11,7 @@ import pytest
 from crc32c import crc32c
 from fsspec.callbacks import Callback
 
+from loggos.base.run_ahead import change_all
 from loggos.cli.fs.shell import FsShell
 from loggos.client.files.bulk import read_ahead
 from loggos.client.files.connections import RequestBody
@@ -19,6 +20,7 @@ from loggos.client.files.errors import error_from_response
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.limits import SMALL_BYTES
 from loggos.client.files.mirror.loggos_root import LoggosRoot
+from loggos.files.limits import LISTING_ENTRIES
 from loggos.host.processes import child_environment
 from tests.jobs.kit import tree
 
@@ -44,7 +46,7 @@ class Relay:
 
 
 def as_to_an_older_node(request):
-    if request.query["op"] == "OPENFILES":
+    if request.query["op"] in ("OPENFILES", "LISTDIRECTORIES"):
         raise error_from_response(400, UNKNOWN_OPERATION, request.path)
     return replace(request, query={name: value for name, value in request.query.items() if name not in ("fileid", "crc32c")})
 
@@ -172,3 +174,15 @@ def test_a_pattern_of_a_command_takes_its_statuses_from_the_listing(file_server,
     shell.api = shell.fs.api
     assert shell.glob(f"{top}/*") == expected
     assert len(relay.sent) < 5
+
+
+def test_a_tree_is_listed_in_batches_that_leave_out_nothing(files, top):
+    sizes = {f"{top}/{number:02}{'n' * 200}": 1 for number in range(40)} | {f"{top}/05-long": LISTING_ENTRIES + 1}
+    paths = sorted(f"{folder}/{number}" for folder, size in sizes.items() for number in range(size))
+    change_all(lambda path: files.api.set("MKDIRS", path), paths, str)
+    relay = Relay(files, lambda request: request)
+    assert files.glob(f"{top}/*/*") == paths
+    assert relay.sent.count("LISTSTATUS_BATCH") == 3 and relay.sent.count("LISTDIRECTORIES") < 6
+    assert files.find(top, withdirs=True) == sorted([top, *sizes, *paths])
+    Relay(files, as_to_an_older_node)
+    assert files.glob(f"{top}/*/*") == paths

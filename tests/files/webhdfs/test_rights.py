@@ -20,7 +20,7 @@ NEEDS = {
         GETSTORAGE GETDELEGATIONTOKEN RENEWDELEGATIONTOKEN CANCELDELEGATIONTOKEN""",
     "DESCRIBE": """GETFILESTATUS GETFILELINKSTATUS GETLINKTARGET LISTSTATUS LISTSTATUS_BATCH GETACLSTATUS GETSNAPSHOTLIST FSCK
         GETSTORAGEPOLICY GETALLSTORAGEPOLICY GETECPOLICY GETECPOLICIES GETECCODECS GETCONTENTSUMMARY GETQUOTAUSAGE
-        GETSNAPSHOTDIFF GETSNAPSHOTDIFFLISTING GETREPLICAS""",
+        GETSNAPSHOTDIFF GETSNAPSHOTDIFFLISTING GETREPLICAS LISTDIRECTORIES""",
     "READ": """OPEN GETFILECHECKSUM GETFILEBLOCKLOCATIONS GET_BLOCK_LOCATIONS GETXATTRS LISTXATTRS CHECKACCESS GETOBJECTHEADERS
         OPENFILES""",
     "CREATE": "MKDIRS CREATE CREATESYMLINK",
@@ -83,6 +83,25 @@ async def test_a_batch_of_files_holds_only_what_its_user_may_open(play):
     head, _, contents = answer.body.partition(b"\n")
     assert [entry is not None for entry in json.loads(head)["Files"]] == [False, False, False, False, True]
     assert contents == b"abc"
+
+
+@pytest.mark.slow
+@secured_story()
+async def test_a_batch_of_listings_shows_only_what_single_listings_show(play):
+    await play.add_user("boss", roles=("admin",))
+    await play.add_user("alice", allow("/data"), deny("/data/hidden"), allow("/other/hers"))
+    await play.write("boss", "/data/f", "/data/hidden/f", "/data/shut/f", "/other/hers/f", "/other/his/f", "/third/f")
+    assert await play.may("boss", "SETPERMISSION", "/data/shut", permission="700")
+    assert await play.may("boss", "ALLOWSNAPSHOT", "/data")
+    assert await play.may("boss", "CREATESNAPSHOT", "/data", snapshotname="s")
+    for path in ("/data/hidden", "//data/hidden/", "/data/.snapshot/s/hidden", "/other/his", "/third"):
+        assert not await play.may("alice", "LISTDIRECTORIES", "/data", paths=f"/data\n{path}"), path
+    visible = ["/", "/data", "/other", "/data/.snapshot", "/data/.snapshot/s"]
+    paths = "\n".join(["/data/shut", "/data/absent", "/data/f", *visible])
+    answer = await play.send("alice", "LISTDIRECTORIES", "/", paths=paths)
+    singles = [json.loads((await play.send("alice", "LISTSTATUS", path)).body)["FileStatuses"]["FileStatus"] for path in visible]
+    assert json.loads(answer.body)["Listings"] == [None, None, None, *singles]
+    assert [[each["pathSuffix"] for each in listing] for listing in singles[1:3]] == [["f", "shut"], ["hers"]]
 
 
 @secured_story()

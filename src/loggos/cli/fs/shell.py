@@ -10,7 +10,6 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
-from functools import partial
 from glob import has_magic
 from itertools import batched
 from typing import Final
@@ -31,7 +30,7 @@ from loggos.client.resolver.listeners import WrongSecretError
 PathStatus = tuple[str, FileStatus]
 _URL: Final = re.compile(r"(\w+)://([^/]*)(.*)")
 _CHOICE: Final = re.compile(r"\{([^{}]*)\}")
-_ENTRIES_AHEAD: Final = 1_000  # one page of a listing, whose subdirectories a walk lists concurrently
+_ENTRIES_AHEAD: Final = 1_000  # one page of a listing, whose subdirectories a walk lists in batches
 
 
 def hadoop_size(size: int, human_readable: bool = True) -> str:
@@ -167,14 +166,14 @@ class FsShell:
 
     def walk(self, directory: str, *, deep: bool = False) -> Iterator[PathStatus]:
         """Yield the entries of a directory, with `deep` recursively. A directory that cannot be listed is reported."""
-        return self._walk(directory, partial(self.api.listing, directory), deep)
+        return self._walk(directory, self.api.listing(directory), deep)
 
-    def _walk(self, directory: str, entries: Callable[[], Entries], deep: bool) -> Iterator[PathStatus]:
+    def _walk(self, directory: str, entries: Entries, deep: bool) -> Iterator[PathStatus]:
         with self.reporting_errors(directory):
             if not deep:
-                yield from entries()
+                yield from entries
                 return
-            for page in batched(entries(), _ENTRIES_AHEAD, strict=False):
+            for page in batched(entries, _ENTRIES_AHEAD, strict=False):
                 listings = list_ahead(self.api, [path for path, status in page if is_directory(status)])
                 for path, status in page:
                     yield path, status

@@ -31,8 +31,9 @@ class Planned(NamedTuple):
     size: int | None = None
 
 
-def _first_batch(paths: Sequence[str]) -> Sequence[str]:
-    """Return the leading paths that fit into one request, and at least one."""
+def batch_at(all_paths: Sequence[str], first: int) -> Sequence[str]:
+    """Return the paths from the index `first` on that fit into one request, and at least one."""
+    paths = all_paths[first : first + BATCH_FILES_MAX]
     size = 0
     for count, path in enumerate(paths):
         size += len(os.fsencode(path))
@@ -48,7 +49,7 @@ def read_ahead(api: WebHdfs, paths: Sequence[str]) -> Iterator[Fetched | None]:
         return
 
     def fetch(first: int) -> list[Fetched | None]:
-        return api.open_files(_first_batch(paths[first : first + BATCH_FILES_MAX]))
+        return api.open_files(batch_at(paths, first))
 
     pool = ThreadPoolExecutor(1)
     try:

@@ -33,14 +33,14 @@ from loggos.base.file_modes import Permissions, allowed_bits
 from loggos.base.run_ahead import change_all
 from loggos.base.task_identity import own_task
 from loggos.base.users import hadoop_user
-from loggos.client.files.atomic_write import AtomicUpload, atomic_local_file, body_of, is_temporary
+from loggos.client.files.atomic_write import AtomicUpload, atomic_local_file, body_of
 from loggos.client.files.bulk import Planned, downloads, local_size, read_ahead, uploads
 from loggos.client.files.copy_modes import copy_directory, local_permissions, permissions_of, restricted_mode
 from loggos.client.files.credentials import ProfileArgument, ProfileFile
 from loggos.client.files.errors import os_error
 from loggos.client.files.failover import NodeSelector
 from loggos.client.files.limits import CLUSTERS_KEPT, OPEN_PIN_S, PART_BYTES, PIECE_BYTES, STREAM_PIN_S, TIMEOUT_S
-from loggos.client.files.listings import error_handler, file_info, listed_name, walk_trees
+from loggos.client.files.listings import error_handler, file_info, file_infos, listed_name, walk_trees
 from loggos.client.files.open_files import Appender, CompressingWriter, Reader, TextWriter, Writer
 from loggos.client.files.patterns import Glob, as_pattern, copy_plan, expand_paths, move_plan
 from loggos.client.files.transfers import Transfer, run_transfers
@@ -187,12 +187,10 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def ls(self, path: str, detail: bool = False, **_: Any) -> list[Any]:
         """List a directory, as names or with `detail` as dicts. The temporary files of unfinished writes are omitted."""
-        entries = {name: status for name, status in self.api.listing(self._strip_protocol(path)) if not is_temporary(name)}
+        infos = file_infos(self.api.listing(self._strip_protocol(path)))
         if detail:
-            return [file_info(name, entries[name]) for name in sorted(entries)]
-        if str(path).startswith("loggos://"):
-            return [listed_name(name, entries[name]) for name in sorted(entries)]
-        return sorted(entries)
+            return infos
+        return [listed_name(info) if str(path).startswith("loggos://") else info["name"] for info in infos]
 
     def glob(self, path: str, maxdepth: int | None = None, **options: Any) -> Any:
         """Return the paths that match a glob pattern.
@@ -484,7 +482,8 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """
         if maxdepth is not None and maxdepth < 1:
             raise ValueError("maxdepth must be at least 1")
-        yield from walk_trees(self, [path], maxdepth, topdown, error_handler(on_error), **options)
+        detail = options.get("detail", False)
+        yield from walk_trees(self.api, [self._strip_protocol(path)], maxdepth, topdown, error_handler(on_error), detail)
 
     def get_file(self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **_: Any) -> None:
         """Download one file to a local path or a file object. A local file appears completely or not at all."""

@@ -1,17 +1,14 @@
-"""Directory listings in the forms of fsspec, and walks of a tree that list several directories at a time."""
+"""Directory listings in the forms of fsspec, and walks of a tree that list many directories with one request."""
 
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Callable, Iterable, Iterator
-from functools import partial
-from itertools import chain, islice
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from fsspec import AbstractFileSystem
-
-from loggos.base.run_ahead import run_ahead
-from loggos.client.files.webhdfs import FileStatus, WebHdfs
+from loggos.client.files.atomic_write import is_temporary
+from loggos.client.files.bulk import batch_at
+from loggos.client.files.webhdfs import FileStatus, WebHdfs, with_paths
 
 Entries = Iterator[tuple[str, FileStatus]]
 
@@ -31,10 +28,10 @@ class _ListedName(str):
         return str, (str(self),)
 
 
-def listed_name(path: str, status: FileStatus) -> str:
+def listed_name(info: dict[str, Any]) -> str:
     """Return a path that also works like its info dict."""
-    name = _ListedName(path)
-    name.info = file_info(path, status)
+    name = _ListedName(info["name"])
+    name.info = info
     return name
 
 
@@ -67,30 +64,37 @@ def error_handler(on_error: Any) -> Callable[[OSError], object]:
     return on_error if callable(on_error) else handle
 
 
-def _begin_listing(api: WebHdfs, directory: str) -> Entries:
-    entries = api.listing(directory)
-    return chain(list(islice(entries, 1)), entries)
+def list_ahead(api: WebHdfs, directories: Sequence[str]) -> Iterator[tuple[str, Entries]]:
+    """Yield each directory with its entries, whose iteration raises the listing's error. Small ones arrive in batches."""
+    count = 0
+    while count < len(directories):
+        batch = batch_at(directories, count)
+        for directory, entries in zip(batch, api.list_directories(batch), strict=False):
+            yield directory, api.listing(directory) if entries is None else with_paths(directory, entries)
+            count += 1
 
 
-def list_ahead(api: WebHdfs, directories: Iterable[str]) -> Iterator[tuple[str, Callable[[], Entries]]]:
-    """Yield each directory with a function that returns its entries. The first pages of the next ones are fetched meanwhile."""
-    return run_ahead(partial(_begin_listing, api), directories)
+def file_infos(entries: Entries) -> list[dict[str, Any]]:
+    """Return the info dicts of a listing, sorted by name. The temporary files of unfinished writes are omitted."""
+    return [file_info(path, status) for path, status in sorted(dict(entries).items()) if not is_temporary(path)]
 
 
 def walk_trees(
-    fs: Any, tops: Iterable[str], maxdepth: int | None, topdown: bool, on_error: Callable[[OSError], object], **options: Any
+    api: WebHdfs, tops: Sequence[str], maxdepth: int | None, topdown: bool, on_error: Callable[[OSError], object], detail: bool
 ) -> Iterator[tuple[str, Any, Any]]:
     """Yield each directory at and below `tops` with its subdirectories and files, as fsspec's `walk` does."""
-    for _, wait in run_ahead(lambda top: list(AbstractFileSystem.walk(fs, top, 1, True, "raise", **options)), tops):
+    for top, entries in list_ahead(api, tops):
         try:
-            listed = wait()
+            infos = {"" if info["name"] == top else posixpath.basename(info["name"]): info for info in file_infos(entries)}
         except OSError as error:
             on_error(error)
             continue
-        for top, directories, files in listed:
-            if topdown:
-                yield top, directories, files
-            below = [posixpath.join(top, name) for name in directories] if maxdepth != 1 else []
-            yield from walk_trees(fs, below, maxdepth and maxdepth - 1, topdown, on_error, **options)
-            if not topdown:
-                yield top, directories, files
+        directories = {name: info for name, info in infos.items() if info["type"] == "directory"}
+        files = {name: info for name, info in infos.items() if name not in directories}
+        listed = (top, directories, files) if detail else (top, list(directories), list(files))
+        if topdown:
+            yield listed
+        below = [posixpath.join(top, name) for name in listed[1]] if maxdepth != 1 else []  # The caller may have removed some.
+        yield from walk_trees(api, below, maxdepth and maxdepth - 1, topdown, on_error, detail)
+        if not topdown:
+            yield listed

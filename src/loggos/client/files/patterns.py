@@ -11,6 +11,7 @@ import os
 import posixpath
 import re
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, NamedTuple
 
 from fsspec.utils import glob_translate, other_paths
@@ -18,6 +19,7 @@ from fsspec.utils import glob_translate, other_paths
 from loggos.base.fs_glob import ANY_DEPTH, FileInfo, name_of
 from loggos.base.run_ahead import run_ahead
 from loggos.client.files.errors import os_error
+from loggos.client.files.listings import Entries, file_infos, list_ahead
 
 
 def as_pattern(fs: Any, path: str) -> str | None:
@@ -74,8 +76,8 @@ class Glob:
                 return
             unfinished = [_Visit(info, positions - {end}) for info, positions in level if info["type"] == "directory"]
             level = []
-            for visit, wait in run_ahead(self._children, [each for each in unfinished if each.positions]):
-                children = [_Visit(child, self._following(child, visit.positions)) for child in self._read(wait)]
+            for visit, read in self._candidates([each for each in unfinished if each.positions]):
+                children = [_Visit(child, self._following(child, visit.positions)) for child in self._read(read)]
                 level += [child for child in children if child.positions]
             depth += 1
 
@@ -106,12 +108,24 @@ class Glob:
                 following.add(index + 1)
         return self._passing_any_depth(child, following)
 
-    def _children(self, visit: _Visit) -> list[FileInfo]:
-        directory = visit.info["name"]
+    def _only_name(self, visit: _Visit) -> str:
+        """Return the one name that can match in a directory, or "" if the directory must be listed."""
         name, *others = {self._parts[index] for index in visit.positions}
-        if others or glob.has_magic(name):
-            return [info for info in self._fs.ls(directory, detail=True) if info["name"] != directory]
-        return [self._fs.info(posixpath.join(directory, name))]
+        return "" if others or glob.has_magic(name) else name
+
+    def _candidates(self, visits: list[_Visit]) -> Iterator[tuple[_Visit, Callable[[], list[FileInfo]]]]:
+        """Yield each directory with a function that returns those of its entries that may match."""
+
+        def look_up(visit: _Visit) -> list[FileInfo]:
+            return [self._fs.info(posixpath.join(visit.info["name"], self._only_name(visit)))]
+
+        def below(directory: str, entries: Entries) -> list[FileInfo]:
+            return [info for info in file_infos(entries) if info["name"] != directory]
+
+        yield from run_ahead(look_up, filter(self._only_name, visits))
+        listed = {visit.info["name"]: visit for visit in visits if not self._only_name(visit)}
+        for directory, entries in list_ahead(self._fs.api, list(listed)):
+            yield listed[directory], partial(below, directory, entries)
 
 
 def expand_paths(fs: Any, paths: Any, recursive: bool, maxdepth: int | None, literal: bool = False, **options: Any) -> list[str]:

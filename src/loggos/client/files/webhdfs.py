@@ -12,7 +12,7 @@ from __future__ import annotations
 import errno
 import json
 import posixpath
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -39,6 +39,15 @@ class Fetched(NamedTuple):
 
     status: FileStatus
     content: bytes | None
+
+
+def with_paths(directory: str, entries: Iterable[FileStatus]) -> Iterator[tuple[str, FileStatus]]:
+    """Yield the path and status of each entry in the listing of a directory. Raises OSError for an invalid name."""
+    for status in entries:
+        name = status["pathSuffix"]
+        if "/" in name or name in (".", ".."):  # A download would escape from its target directory.
+            raise os_error(errno.EPROTO, directory, f"the server lists {name!r}, which is not a valid name")
+        yield posixpath.join(directory, name) if name else directory, status
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,13 +117,21 @@ class WebHdfs:
         while True:
             page = self.get("LISTSTATUS_BATCH", path, startafter=last)
             entries = page["partialListing"]["FileStatuses"]["FileStatus"]
-            for status in entries:
-                last = status["pathSuffix"]
-                if "/" in last or last in (".", ".."):  # A download would escape from its target directory.
-                    raise os_error(errno.EPROTO, path, f"the server lists {last!r}, which is not a valid name")
-                yield posixpath.join(path, last) if last else path, status
+            yield from with_paths(path, entries)
             if not entries or not page["remainingEntries"]:
                 return
+            last = entries[-1]["pathSuffix"]
+
+    def list_directories(self, paths: Sequence[str]) -> list[list[FileStatus] | None]:
+        """List several small directories with one request, and return an entry for each of the first paths, at least for one.
+
+        An entry is None if its path cannot be listed in this way, for any reason. Only Loggos from 0.25.0 has the operation.
+        """
+        listings = []
+        if len(paths) > 1 and self.nodes.is_loggos and not any("\n" in path for path in paths):
+            with suppress(OSError):
+                listings = self.get("LISTDIRECTORIES", paths="\n".join(paths))
+        return listings or [None] * len(paths)
 
     def content(self, path: str, start: int = 0, end: int | None = None) -> bytes:
         """Return the bytes of a file from offset `start` to `end`.

@@ -6,6 +6,7 @@ its client has already seen.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import AsyncIterator
 
 import msgspec
@@ -13,7 +14,7 @@ import msgspec
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpResponse
-from loggos.files.limits import LISTING_ENTRIES, PIN_IDLE_S_MAX
+from loggos.files.limits import LISTING_ENTRIES, OPEN_FILES_SLICE, PIN_IDLE_S_MAX
 from loggos.files.maintenance import trash
 from loggos.files.namespace import acls, checks, paths
 from loggos.files.namespace.inodes import Directory, File, Inode, name_prefix, usage
@@ -21,6 +22,7 @@ from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree
 from loggos.files.webhdfs import json_objects
 from loggos.files.webhdfs.call import EMPTY, JSON, LONG_MAX, Operations, WebHdfsCall, json, outside_domain
+from loggos.files.webhdfs.open_files import requested_paths
 
 
 def _status(call: WebHdfsCall, node: Inode, name: str = "") -> json_objects.JsonObject:
@@ -116,6 +118,30 @@ async def list_batch(call: WebHdfsCall) -> HttpResponse:
     is_last = not page or (len(page) < count and _is_filtered(call))  # Hidden entries may remain.
     left = _listing_source(call).count_after(node, page[-1]["pathSuffix"]) if isinstance(node, Directory) and not is_last else 0
     return json({"DirectoryListing": {"partialListing": {"FileStatuses": {"FileStatus": page}}, "remainingEntries": left}})
+
+
+async def list_directories(call: WebHdfsCall) -> HttpResponse:
+    """LISTDIRECTORIES, which Loggos adds: list the first directories in `paths`, until the response has a page of entries.
+
+    A path that is no directory, cannot be listed or needs several pages gets null, and its client sends an ordinary listing.
+    """
+    wanted = requested_paths(call)
+    await call.files.read_barrier()
+    listings: list[list[json_objects.JsonObject] | None] = []
+    entries = 0
+    single = copy.copy(call)
+    async for path in paced(wanted, OPEN_FILES_SLICE):
+        single.path = path
+        try:
+            node, page = _page(single, "")
+        except FilesError:
+            listings.append(None)
+            continue
+        listings.append(page if isinstance(node, Directory) and len(page) < LISTING_ENTRIES else None)
+        entries += len(page)
+        if entries >= LISTING_ENTRIES:
+            break
+    return json({"Listings": listings})
 
 
 async def _quota_fields(call: WebHdfsCall) -> tuple[Inode, json_objects.JsonObject]:
@@ -222,6 +248,7 @@ OPERATIONS: Operations = {
     ("GET", "GETFILELINKSTATUS"): file_status,
     ("GET", "LISTSTATUS"): list_status,
     ("GET", "LISTSTATUS_BATCH"): list_batch,
+    ("GET", "LISTDIRECTORIES"): list_directories,
     ("GET", "GETCONTENTSUMMARY"): content_summary,
     ("GET", "GETQUOTAUSAGE"): quota_usage,
     ("GET", "GETFILEBLOCKLOCATIONS"): block_locations,

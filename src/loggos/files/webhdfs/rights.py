@@ -74,6 +74,11 @@ def _open_files(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]
         yield from grants.missing(READ, path)
 
 
+def _list_directories(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+    for path in open_files.requested_paths(call):
+        yield from grants.missing_to_see(path)
+
+
 def _make_directories(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
     if not grants.leads_to(CREATE, call.path):
         yield from grants.missing(CREATE, call.path)
@@ -130,6 +135,7 @@ _OPERATIONS_BY_RULE: Final[tuple[tuple[Rule, str], ...]] = (
     (_on_path(READ), "OPEN GETFILECHECKSUM GETFILEBLOCKLOCATIONS GET_BLOCK_LOCATIONS GETXATTRS LISTXATTRS"),
     (_on_path(READ), "GETOBJECTHEADERS"),
     (_open_files, "OPENFILES"),
+    (_list_directories, "LISTDIRECTORIES"),
     (_on_object(CREATE, WRITE), "PUTOBJECT"),
     (_on_object(DELETE), "DELETEOBJECT"),
     (_make_directories, "MKDIRS"),
