@@ -83,6 +83,8 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
         "LockWatchdog._run_callbacks",
     ): "the user's callbacks: other locks are still looked after",
     ("src/loggos/client/fleet/service.py", "Watcher.poll"): "supervision: what fails is reported to the follower, and repeated",
+    ("src/loggos/client/files/transfers.py", "start_reading.run"): "raised again in the thread that waits",
+    ("src/loggos/client/files/transfers.py", "_Running._run"): "raised again in the thread that waits",
     ("src/loggos/cli/proxy_process.py", "RouterFollower._in_loop.call"): "the error is raised again in the watcher's thread",
     ("src/loggos/files/s3/router.py", "S3Server.handle"): "supervision: what fails is answered with 500, and reported",
     ("src/loggos/files/webhdfs/router.py", "WebHdfsServer.handle"): "supervision: what fails is answered with 500, and reported",

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from loggos.base.interfaces import Buffer
-from loggos.files.blocks import extents
 from loggos.files.blocks.table_rows import Block
 from loggos.files.http import HttpResponse
 from loggos.files.namespace.inodes import File
@@ -20,10 +19,8 @@ async def respond_with_range(
     Nothing may be awaited between the lookup of `file` and this call. For a pinned version, `pinned` has its blocks. The first
     packet is read before the response starts, so that a failure to read it raises FilesError.
     """
-    if extents.count(file.extents) == 1 and start < end:
-        block, offset, _ = files.locate(file.extents, pinned)[0]
-        if whole := files.reader.read_cached(block, offset + start, offset + end):
-            return HttpResponse(200, whole)
+    if whole := files.read_cached(file, start, end, pinned):
+        return HttpResponse(200, whole)
     packets = files.read(path, file, start, end, pinned)
     first: list[Buffer] = [*await anext(packets, [])]
     return HttpResponse(200, first, rest=packets, size=end - start)

@@ -134,6 +134,13 @@ class FileService:
         blocks = pinned or self.machine.blocks.all
         return [(blocks[block], offset, offset + size) for block, offset, size in extents.unpack(content)]
 
+    def read_cached(self, file: File, start: int, end: int, pinned: Mapping[int, Block] | None = None) -> list[memoryview] | None:
+        """Return a short byte range of a file without waiting if it is in this node's page cache, or else None."""
+        if extents.count(file.extents) != 1 or start >= end:
+            return None
+        block, offset, _ = self.locate(file.extents, pinned)[0]
+        return self.reader.read_cached(block, offset + start, offset + end)
+
     async def read(
         self, path: str, file: File, start: int, end: int, pinned: Mapping[int, Block] | None = None
     ) -> AsyncIterator[list[memoryview]]:

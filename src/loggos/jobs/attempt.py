@@ -186,7 +186,7 @@ class Attempt:
         splits were computed.
         """
         copies = self.directory.path_of("input/")
-        for input_range in self.task.plan.splits[0]:
+        for input_range in splits.read_ahead(self.task.plan.splits[0]):
             path = input_range.path.replace(f"/.snapshot/{self.task.spec.id}", "")
             self.file = "/" + path.removeprefix(copies).partition("/")[2] if path.startswith(copies) else path
             if input_range.warning:

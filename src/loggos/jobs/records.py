@@ -100,6 +100,12 @@ class InputRange(msgspec.Struct, frozen=True, array_like=True):
     warning: str = ""
 
 
+class FetchedRange(InputRange, frozen=True, array_like=True):
+    """A range of a small file whose whole `content` a task has read, in the version that the job expects. It is never stored."""
+
+    content: bytes = b""
+
+
 Split = tuple[InputRange, ...]
 
 

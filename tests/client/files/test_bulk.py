@@ -4,15 +4,19 @@ import random
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
 from crc32c import crc32c
 from fsspec.callbacks import Callback
 
+from loggos.base.errors import InputError
 from loggos.base.run_ahead import change_all
 from loggos.cli.fs.shell import FsShell
+from loggos.client.files.atomic_write import atomic_local_file
 from loggos.client.files.bulk import read_ahead
 from loggos.client.files.connections import RequestBody
 from loggos.client.files.directory_sync import DirectoryMirror
@@ -20,8 +24,11 @@ from loggos.client.files.errors import error_from_response
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.limits import SMALL_BYTES
 from loggos.client.files.mirror.loggos_root import LoggosRoot
+from loggos.client.files.transfers import Transfer, TransferQueue, run_transfers
 from loggos.files.limits import LISTING_ENTRIES
 from loggos.host.processes import child_environment
+from loggos.jobs.inputs import splits, text
+from loggos.jobs.records import InputRange
 from tests.jobs.kit import tree
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -87,6 +94,49 @@ def test_new_files_take_two_requests_each_and_come_back_in_a_batch(files, top, h
     assert relay.sent.count("OPENFILES") == relay.sent.count("OPEN") == 1
 
 
+@pytest.mark.parametrize("change", [lambda request: request, as_to_an_older_node], ids=["this release", "older"])
+def test_copies_within_the_cluster_keep_content_and_privacy(files, top, here, change):
+    files.put(f"{here}/", f"{top}/from", recursive=True)
+    files.chmod(f"{top}/from/0/2 ,+%é", 0o600)
+    relay = Relay(files, change)
+    files.copy(f"{top}/from", f"{top}/to", recursive=True)
+    copied = files.cat(f"{top}/to", recursive=True)
+    assert {path.removeprefix(f"{top}/to/"): content for path, content in copied.items()} == tree(here)
+    assert files.info(f"{top}/to/0/2 ,+%é")["permission"] == "600"
+    assert change is as_to_an_older_node or relay.sent.count("OPEN") == 2  # the large file, for each of the two calls
+
+
+def test_a_copy_reads_what_an_earlier_one_of_its_call_has_written(files, top):
+    a, b, c = (f"{top}/{name}" for name in "abc")
+    files.pipe({a: b"first", b: b"second"})
+    files.copy([a, b], [b, c])
+    assert files.cat([b, c]) == {b: b"first", c: b"first"}
+
+
+def test_a_missing_one_of_many_files_is_handled_as_the_caller_asks(files, top):
+    paths = [f"{top}/absent", f"{top}/there"]
+    files.pipe({paths[1]: b"content"})
+    for call in (lambda: files.cat(paths), lambda: files.copy(paths, [f"{top}/x", f"{top}/y"])):
+        with pytest.raises(FileNotFoundError, match="absent"):
+            call()
+    assert files.cat(paths, on_error="omit", start=1, end=-1) == {paths[1]: b"onten"}
+    assert isinstance(files.cat(paths, on_error="return")[paths[0]], FileNotFoundError)
+    files.copy(paths, [f"{top}/p", f"{top}/q"], on_error="ignore")
+    assert files.cat(f"{top}/[pq]") == {f"{top}/q": b"content"}
+
+
+def test_a_task_gets_its_small_files_in_a_batch_unless_they_have_changed(files, top):
+    files.pipe({f"{top}/{name}": b"line\n" for name in "ab"})
+    url = files.unstrip_protocol(top)
+    split = tuple(InputRange(url, info["name"], 0, 5, 5, splits._version(info)) for info in files.ls(top, detail=True))
+    files.pipe(f"{top}/b", b"another line\n")
+    unchanged, changed = splits.read_ahead(split)
+    files.rm(f"{top}/a")
+    assert list(text.lines(unchanged, "")) == [b"line\n"]
+    with pytest.raises(InputError, match="has changed since the job began"):
+        splits.check_unchanged(changed)
+
+
 def test_batches_that_end_early_leave_out_no_file(files, top):
     contents = {f"{top}/{number}{'n' * 200}": bytes([number]) * SMALL_BYTES for number in range(25)}
     files.pipe(contents)
@@ -132,6 +182,46 @@ def test_a_mirror_keeps_no_copy_that_reads_back_differently(files, top, tmp_path
     with pytest.raises(OSError, match="its copy differs"):
         mirror(str(tmp_path), LoggosRoot(top, files, top))
     assert not list(files.api.listing(top))
+
+
+def test_an_interrupted_mirror_leaves_no_temporary_file(tmp_path):
+    def interrupt(size):
+        raise KeyboardInterrupt
+
+    (source := tmp_path / "from").mkdir()
+    (source / "f").write_bytes(b"content")
+    with pytest.raises(KeyboardInterrupt):
+        DirectoryMirror(str(source), str(tmp_path / "to")).copy("f", interrupt)
+    assert not list((tmp_path / "to").iterdir())
+
+
+def test_ctrl_c_ends_a_concurrent_download_and_leaves_no_draft(tmp_path):
+    is_writing = threading.Event()
+
+    def download(callback):
+        with atomic_local_file(str(tmp_path / "f")):
+            is_writing.set()
+            for _ in range(6_000):  # a minute, unless it is cancelled
+                callback.relative_update(1)
+                time.sleep(0.01)
+
+    with pytest.raises(KeyboardInterrupt), TransferQueue(lambda transfer: nullcontext(Callback())) as queue:
+        queue.add(Transfer("f", "f", 3 << 20, download))
+        assert is_writing.wait(60)
+        raise KeyboardInterrupt
+    assert not list(tmp_path.iterdir())
+
+
+def test_an_error_in_the_callers_thread_lets_the_earlier_transfers_finish():
+    done = []
+
+    def fail(callback):
+        raise FileNotFoundError
+
+    earlier = [Transfer("", str(number), 1, lambda callback, number=number: done.append(number)) for number in range(30)]
+    with pytest.raises(FileNotFoundError):
+        run_transfers([*earlier, Transfer("", "last", None, fail)], 31, Callback())
+    assert sorted(done) == list(range(30))
 
 
 def test_a_node_computes_the_crc_of_a_whole_file(files, top):

@@ -6,7 +6,7 @@ import errno
 import os
 import posixpath
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from functools import partial
 from itertools import chain
@@ -21,11 +21,12 @@ from loggos.cli.fs.shell import FsShell, is_directory, parse_number
 from loggos.cli.fs.transfers import open_transfers
 from loggos.cli.options import FILE_BYTES
 from loggos.client.files.atomic_write import atomic_local_file, is_temporary
-from loggos.client.files.bulk import Planned, downloads, local_size, streams, uploads
+from loggos.client.files.bulk import Planned, copies, downloads, local_size, streams, uploads
 from loggos.client.files.copy_modes import local_permissions, permissions_of
 from loggos.client.files.errors import os_error
 from loggos.client.files.limits import IDLE_CONNECTIONS_MAX, PIECE_BYTES
 from loggos.client.files.transfers import Transfer
+from loggos.client.files.webhdfs import FileStatus
 
 PANEL: Final = "Copy"
 
@@ -113,36 +114,36 @@ def _put(
 
 def _copy_trees(
     shell: FsShell,
+    sources: Mapping[str, FileStatus],
     roots: Iterable[tuple[str, str]],
-    exists: Callable[[str], bool],
-    copies: Callable[[list[Planned]], Iterable[Transfer]],
-    force: bool,
+    to_transfers: Callable[[list[Planned]], Iterable[Transfer]],
     threads: str | None,
 ) -> None:
-    """Copy the cluster's files and directories recursively, for each (source, target) pair in `roots`.
-
-    `copies` turns a plan into its transfers. Without `force`, a target file for which `exists` is true is an error.
-    """
-
-    def copy_if_absent(transfer: Transfer, callback: Any) -> None:
-        if exists(transfer.target):
-            raise os_error(errno.EEXIST, transfer.target)
-        transfer.copy(callback)
-
+    """Copy the cluster's files and directories recursively, for each (source, target) pair in `roots`."""
     with open_transfers(shell, threads) as transfers:
-        plan = [each for root in roots for each in _walk_cluster(shell, *root)]
+        plan = [each for source, target in roots for each in _walk_cluster(shell, source, sources[source], target)]
         transfers.total = sum([each.size or 0 for each in plan])
-        for transfer in copies(plan):
-            is_checked = not force and transfer.size is not None  # Directories are merged.
-            transfers.add(transfer._replace(copy=partial(copy_if_absent, transfer)) if is_checked else transfer)
+        for transfer in to_transfers(plan):
+            transfers.add(transfer)
 
 
-def _walk_cluster(shell: FsShell, source: str, target: str) -> Iterator[Planned]:
+def _walk_cluster(shell: FsShell, source: str, top: FileStatus, target: str) -> Iterator[Planned]:
     """Yield the files and directories of a tree in the cluster, parents first, without the drafts of other writers."""
-    for path, status in shell.expand([source], deep=True):
+    for path, status in chain([(source, top)], shell.walk(source, deep=True) if is_directory(top) else ()):
         if path == source or not is_temporary(path):
             destination = posixpath.normpath(posixpath.join(target, path.removeprefix(source).lstrip("/")))
             yield Planned(path, destination, None if is_directory(status) else status["length"])
+
+
+def _unless_present(transfer: Transfer) -> Transfer:
+    """Make the download of a file fail if its target exists. Directories are merged."""
+
+    def copy(callback: Any) -> None:
+        if os.path.isfile(transfer.target):
+            raise os_error(errno.EEXIST, transfer.target)
+        transfer.copy(callback)
+
+    return transfer if transfer.size is None else transfer._replace(copy=copy)
 
 
 @fs_command("get", PANEL, alias="copyToLocal")
@@ -158,10 +159,15 @@ def _get(
 
     Example: loggos fs get /data/orders.csv downloads/
     """
+
+    def to_transfers(plan: list[Planned]) -> Iterator[Transfer]:
+        return downloads(shell.fs, plan) if force else map(_unless_present, downloads(shell.fs, plan))
+
     target = paths.pop() if len(paths) > 1 else "."
-    sources = [path for path, _ in shell.expand(paths)]
-    roots = pair_with_targets(sources, _local_path(target), target.endswith("/") or os.path.isdir(_local_path(target)))
-    _copy_trees(shell, roots, os.path.isfile, partial(downloads, shell.fs), force, threads)
+    found = list(shell.expand(paths))
+    is_into = target.endswith("/") or os.path.isdir(_local_path(target))
+    roots = pair_with_targets([path for path, _ in found], _local_path(target), is_into)
+    _copy_trees(shell, dict(found), roots, to_transfers, threads)
 
 
 @fs_command("cp", PANEL)
@@ -170,12 +176,9 @@ def _cp(shell: FsShell, sources: Sources, target: Target, force: Force = False, 
 
     Example: loggos fs cp /data /backup
     """
-
-    def copies(plan: list[Planned]) -> Iterator[Transfer]:
-        return (Transfer(*each, partial(shell.fs.cp_file, each.source, each.target)) for each in plan)
-
-    roots = cluster_targets(shell, [path for path, _ in shell.expand(sources)], target)
-    _copy_trees(shell, roots, shell.fs.exists, copies, force, threads)
+    found = list(shell.expand(sources))
+    roots = cluster_targets(shell, [path for path, _ in found], target)
+    _copy_trees(shell, dict(found), roots, partial(copies, shell.fs, mode="overwrite" if force else "create"), threads)
 
 
 @fs_command("getmerge", PANEL)

@@ -1,4 +1,4 @@
-"""Plans the upload or download of many files with few requests.
+"""Plans the reading, writing and copying of many files with few requests.
 
 Each shortcut here only ever succeeds. A file for which it fails is copied in the ordinary way, which raises the proper error, and
 which also serves Apache HDFS and older nodes.
@@ -7,17 +7,15 @@ which also serves Apache HDFS and older nodes.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from loggos.base.file_modes import allowed_bits
-from loggos.base.run_ahead import start
 from loggos.client.files.atomic_write import atomic_local_file
 from loggos.client.files.copy_modes import permissions_of
 from loggos.client.files.limits import BATCH_FILES_MAX, BATCH_PATHS_BYTES, PIECE_BYTES
-from loggos.client.files.transfers import Transfer
+from loggos.client.files.transfers import Transfer, start_reading
 from loggos.client.files.webhdfs import Fetched, WebHdfs
 
 _WHOLE: Final = slice(None)
@@ -51,18 +49,14 @@ def read_ahead(api: WebHdfs, paths: Sequence[str]) -> Iterator[Fetched | None]:
     def fetch(first: int) -> list[Fetched | None]:
         return api.open_files(batch_at(paths, first))
 
-    pool = ThreadPoolExecutor(1)
-    try:
-        batch = fetch(0)
-        count = len(batch)
-        while count < len(paths):
-            wait = start(pool, partial(fetch, count))
-            yield from batch
-            batch = wait()
-            count += len(batch)
+    batch = fetch(0)
+    count = len(batch)
+    while count < len(paths):
+        wait = start_reading(partial(fetch, count))
         yield from batch
-    finally:
-        pool.shutdown(wait=False)
+        batch = wait()
+        count += len(batch)
+    yield from batch
 
 
 def streams(fs: Any, paths: Sequence[str], part: slice = _WHOLE) -> Iterator[Callable[[], Iterable[bytes]]]:
@@ -97,22 +91,56 @@ def local_size(path: str) -> int | None:
     return os.path.getsize(path) if os.path.isfile(path) else None
 
 
-def uploads(fs: Any, plan: Iterable[Planned], mode: str = "overwrite", **options: Any) -> Iterator[Transfer]:
-    """Yield a transfer to the LoggosFileSystem `fs` for each entry of the plan. `mode` and `options` are those of `put_file`.
+class _Writing:
+    """Writes files to the LoggosFileSystem `fs` with the `mode` and `options` of `put_file`.
 
     With "create", small files are written without an early look at their targets, until one fails. A file that may replace
     another always needs that look, because it must not be more open for a moment.
     """
-    expects_new = mode == "create" and not fs._intrans  # A transaction would fail only at its end.
 
-    def upload(each: Planned, callback: Any) -> None:
-        nonlocal expects_new
-        if expects_new and each.size is not None and each.size <= PIECE_BYTES:
+    def __init__(self, fs: Any, mode: str = "overwrite", **options: Any) -> None:
+        self._options = {"mode": mode, **options}
+        self._expects_new = mode == "create" and not fs._intrans  # A transaction would fail only at its end.
+
+    def transfer(self, each: Planned, write: Callable[..., None]) -> Transfer:
+        """Return the transfer that calls `write` with the options and a `callback`."""
+        return Transfer(*each, partial(self._write, each.size, write))
+
+    def _write(self, size: int | None, write: Callable[..., None], callback: Any) -> None:
+        if self._expects_new and size is not None and size <= PIECE_BYTES:
             try:
-                fs.put_file(each.source, each.target, callback, mode, fails_early=False, **options)
+                write(callback=callback, fails_early=False, **self._options)
                 return
             except OSError:
-                expects_new = False
-        fs.put_file(each.source, each.target, callback, mode, **options)
+                self._expects_new = False
+        write(callback=callback, **self._options)
 
-    return (Transfer(*each, partial(upload, each)) for each in plan)
+
+def uploads(fs: Any, plan: Iterable[Planned], **options: Any) -> Iterator[Transfer]:
+    """Yield a transfer to the LoggosFileSystem `fs` for each entry of the plan. `options` are those of `put_file`."""
+    writing = _Writing(fs, **options)
+    return (writing.transfer(each, partial(fs.put_file, each.source, each.target)) for each in plan)
+
+
+def writes(fs: Any, values: Mapping[Any, bytes], **options: Any) -> Iterator[Transfer]:
+    """Yield a transfer for each content in `values`, which are by path. `options` are those of `pipe_file`."""
+    writing = _Writing(fs, **options)
+    for name, value in values.items():
+        path = fs._strip_protocol(name)
+        yield writing.transfer(Planned(path, path, memoryview(value).nbytes), partial(fs.pipe_file, path, value))
+
+
+def copies(fs: Any, plan: Sequence[Planned], **options: Any) -> Iterator[Transfer]:
+    """Yield a transfer within the LoggosFileSystem `fs` for each entry of the plan. `options` are those of `cp_file`."""
+    writing = _Writing(fs, **options)
+    sources = [fs._strip_protocol(each.source) for each in plan]
+    targets = [fs._strip_protocol(each.target) for each in plan]
+    if not set(sources).isdisjoint(targets):  # One copy may read what another has written, so none has a size or a thread.
+        for source, target in zip(sources, targets, strict=True):
+            yield writing.transfer(Planned(source, target), partial(fs.cp_file, source, target))
+        return
+    for each, source, target, fetched in zip(plan, sources, targets, read_ahead(fs.api, sources), strict=True):
+        write = partial(fs.cp_file, source, target)
+        if fetched is not None and fetched.content is not None:
+            write = partial(fs.pipe_file, target, fetched.content, copy_of=permissions_of(fetched.status))
+        yield writing.transfer(Planned(source, target, each.size if fetched is None else fetched.status["length"]), write)

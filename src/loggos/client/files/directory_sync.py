@@ -21,15 +21,17 @@ from crc32c import crc32c
 
 from loggos.base.errors import ClientError
 from loggos.base.file_modes import ALL_BITS, bits_below, is_too_open
+from loggos.client.errors import ConnectError
 from loggos.client.files.errors import os_error
 from loggos.client.files.filesystem import LoggosFileSystem
-from loggos.client.files.limits import SMALL_BYTES
+from loggos.client.files.limits import MEMORY_BYTES, SMALL_BYTES
 from loggos.client.files.mirror.listings import TOP
 from loggos.client.files.mirror.loggos_root import LoggosRoot
 from loggos.client.files.mirror.overlap import check_roots
 from loggos.client.files.mirror.roots import BROKEN_LINK, TEMPORARY_NAME, TEMPORARY_SUFFIX, Root
 from loggos.client.files.mirror.steps import Step
 from loggos.client.files.mirror.urls import open_root
+from loggos.client.files.transfers import start_reading
 
 _DIFFERS: Final = "its copy differs, and is not kept: was it changed meanwhile? Mirror again"
 _Inode = tuple[int, int]  # the device and the inode number
@@ -172,7 +174,12 @@ class DirectoryMirror:
 
         Raises OSError if the file cannot be copied, for example because the target has a directory of that name.
         """
-        return self._may_be_same(name) and self._source.checksum(name) == self._target.checksum(name)
+        if not self._may_be_same(name):
+            return False
+        if self.sizes[name] <= MEMORY_BYTES:  # Such files are compared concurrently anyway.
+            return self._source.checksum(name) == self._target.checksum(name)
+        wait = start_reading(partial(self._target.checksum, name))
+        return self._source.checksum(name) == wait()
 
     def _may_be_same(self, name: str) -> bool:
         """Make the checks of `is_same` that need no content."""
@@ -231,10 +238,12 @@ class DirectoryMirror:
             if self._target.checksum(temporary) != (self.sizes[name], crc):
                 raise os_error(errno.EIO, top + name, _DIFFERS)
             self._publish(top + temporary, top + name)
-        except OSError as error:
-            with suppress(OSError):
+        except ConnectError:  # Cleaning up would wait for the unreachable cluster a second time.
+            raise
+        except BaseException as error:
+            with suppress(OSError, ConnectError):
                 fs.rm_file(top + temporary)
-            if error.filename == top + temporary:
+            if isinstance(error, OSError) and error.filename == top + temporary:
                 error.filename = top + name
             raise
 

@@ -34,7 +34,7 @@ from loggos.base.run_ahead import change_all
 from loggos.base.task_identity import own_task
 from loggos.base.users import hadoop_user
 from loggos.client.files.atomic_write import AtomicUpload, atomic_local_file, body_of
-from loggos.client.files.bulk import Planned, downloads, local_size, read_ahead, uploads
+from loggos.client.files.bulk import Planned, copies, downloads, local_size, read_ahead, uploads, writes
 from loggos.client.files.copy_modes import copy_directory, local_permissions, permissions_of, restricted_mode
 from loggos.client.files.credentials import ProfileArgument, ProfileFile
 from loggos.client.files.errors import os_error
@@ -43,7 +43,7 @@ from loggos.client.files.limits import CLUSTERS_KEPT, OPEN_PIN_S, PART_BYTES, PI
 from loggos.client.files.listings import error_handler, file_info, file_infos, listed_name, walk_trees
 from loggos.client.files.open_files import Appender, CompressingWriter, Reader, TextWriter, Writer
 from loggos.client.files.patterns import Glob, as_pattern, copy_plan, expand_paths, move_plan
-from loggos.client.files.transfers import Transfer, run_transfers
+from loggos.client.files.transfers import run_transfers
 from loggos.client.files.webhdfs import FileStatus, WebHdfs
 from loggos.client.resolver.target import is_under_test, resolve
 from loggos.client.timeouts import is_number
@@ -299,7 +299,10 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> None:
         """Copy files or directories within this file system."""
         sources, targets = copy_plan(self, path1, self, path2, recursive, maxdepth)
-        super().copy(sources, targets, recursive, maxdepth, on_error, **options)
+        plan = [Planned(source, target) for source, target in zip(sources, targets, strict=False)]
+        callback = options.pop("callback", DEFAULT_CALLBACK)
+        skips_missing = recursive if on_error is None else on_error != "raise"  # fsspec's rule
+        run_transfers(copies(self, plan, **options), len(plan), callback, ignored=(FileNotFoundError,) if skips_missing else ())
 
     def get(
         self,
@@ -419,31 +422,31 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **options: Any) -> Any:
         """Return a file's bytes, or for a list or pattern a dict of the bytes by path. Small files are read in batches."""
-        if recursive or options:
+        if options:
             return super().cat(path, recursive, on_error, **options)
-        paths = self.expand_path(path)
-        if not isinstance(path, list) and paths == [self._strip_protocol(path)]:
+        paths = self.expand_path(path, recursive)
+        is_one_path = not isinstance(path, list) and paths == [self._strip_protocol(path)]
+        if is_one_path and not (recursive and self.isdir(path)):
             return self.cat_file(paths[0])
         contents = {}
         for one, fetched in zip(paths, read_ahead(self.api, paths), strict=True):
             if fetched is not None and fetched.content is not None:
                 contents[one] = fetched.content
-            else:
+            elif not (recursive and self.isdir(one)):
                 contents.update(super().cat([one], on_error=on_error))
         return contents
 
+    def _small_files(self, paths: Sequence[str]) -> Iterator[tuple[dict[str, Any], bytes | None]]:
+        """Yield the info dict and the content of each small file, and no content for another path. Jobs read their input so."""
+        for path, fetched in zip(paths, read_ahead(self.api, paths), strict=True):
+            yield ({}, None) if fetched is None else (file_info(path, fetched.status), fetched.content)
+
     def pipe(self, path: Any, value: Any = None, **options: Any) -> None:
         """Write bytes to a file, or those of a dict to its paths. Small files are written concurrently, in no fixed order."""
-        if not isinstance(path, dict):
+        if isinstance(path, dict):
+            run_transfers(writes(self, path, **options), len(path), DEFAULT_CALLBACK)
+        else:
             super().pipe(path, value, **options)
-            return
-
-        def write(target: str, data: bytes, _: Any) -> None:
-            self.pipe_file(target, data, **options)
-
-        files = [(self._strip_protocol(one), data) for one, data in path.items()]
-        writes = (Transfer("", one, len(data), partial(write, one, data)) for one, data in files)
-        run_transfers(writes, len(files), DEFAULT_CALLBACK)
 
     def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **options: Any) -> None:
         """Write bytes to a file. `mode` is "overwrite", "create" or "append"."""
@@ -501,14 +504,14 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 file.write(piece)
                 callback.relative_update(len(piece))
 
-    def cp_file(self, path1: str, path2: str, callback: Any = DEFAULT_CALLBACK, **options: Any) -> None:
-        """Copy one file within this file system. The data passes through the client."""
+    def cp_file(self, path1: str, path2: str, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any) -> None:
+        """Copy one file within this file system. The data passes through the client. `mode` is that of `put_file`."""
         source = self.info(path1)
         path2 = self._strip_protocol(path2)
         if source["type"] == "directory":
             copy_directory(self.api, path2, permissions_of(source), options)
             return
-        with self.open(path2, "wb", copy_of=permissions_of(source), **options) as file:
+        with self.open(path2, _open_mode(mode), copy_of=permissions_of(source), **options) as file:
             for piece in self.stream(path1):
                 callback.relative_update(file.write(piece))
 

@@ -8,14 +8,16 @@ reported in the caller's thread, in the order in which it waits for the copies.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager
-from typing import Any, NamedTuple, Self
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, wait
+from contextlib import AbstractContextManager, contextmanager, suppress
+from threading import Lock, Thread
+from typing import Any, Final, NamedTuple, Self
 
-from fsspec.callbacks import DEFAULT_CALLBACK
+from fsspec.callbacks import Callback
 
-from loggos.base.run_ahead import start
-from loggos.client.files.limits import IDLE_CONNECTIONS_MAX, PIECE_BYTES
+from loggos.client.files.limits import CONCURRENT_BYTES_MAX, IDLE_CONNECTIONS_MAX, MEMORY_BYTES
+
+_PROGRESS_S: Final = 0.1  # how often the progress of another thread is reported
 
 
 class Transfer(NamedTuple):
@@ -35,24 +37,89 @@ class Transfer(NamedTuple):
 Watch = Callable[[Transfer], AbstractContextManager[Any]]
 
 
+def start_reading[T](read: Callable[[], T]) -> Callable[[], T]:
+    """Start work that changes nothing in a thread, and return a function that waits for its result. An exit does not wait."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(read())
+        except BaseException as error:
+            future.set_exception(error)
+
+    try:
+        Thread(target=run, name="loggos-files-reader", daemon=True).start()
+    except RuntimeError:  # as in an `atexit` handler
+        return read
+    return future.result
+
+
+class _Running(Callback):  # type: ignore[misc]
+    """A transfer in a pool thread. It is that copy's progress callback, and ends the copy there once it `is_cancelled`."""
+
+    def __init__(self, transfer: Transfer, pool: ThreadPoolExecutor) -> None:
+        super().__init__()
+        self.transfer = transfer
+        self.is_cancelled = False
+        self._claim = Lock()
+        self._outcome: Future[None] = Future()
+        try:
+            pool.submit(self._run)
+        except RuntimeError:  # The main thread has ended, as in an `atexit` handler, or no thread can be started.
+            self._run()
+
+    def _run(self) -> None:
+        if not self._claim.acquire(blocking=False):  # A pool that could not start a thread still queues the work.
+            return
+        try:
+            self.transfer.copy(self)
+        except BaseException as error:
+            self._outcome.set_exception(error)
+        else:
+            self._outcome.set_result(None)
+
+    def call(self, *_: Any, **__: Any) -> None:
+        if self.is_cancelled:
+            raise CancelledError
+
+    def wait(self, callback: Any) -> None:
+        """Pass the progress on to `callback` until the copy ends, and raise its error."""
+        callback.set_size(self.transfer.size)
+        while not self._outcome.done() and not wait([self._outcome], _PROGRESS_S).done:
+            callback.absolute_update(self.value)
+        self._outcome.result()
+        callback.absolute_update(self.transfer.size)
+
+
 class TransferQueue:
-    """A bounded queue of transfers. Its `with` block waits for them, and after an exception only for those that have begun."""
+    """A bounded queue of transfers. Its `with` block waits for them, and after an exception cancels them."""
 
     def __init__(self, watch: Watch, threads: int = IDLE_CONNECTIONS_MAX) -> None:
         self._watch = watch
         self._pool = ThreadPoolExecutor(threads)
         self._pending_max = 2 * threads
-        self._pending: dict[str, tuple[Transfer, Callable[[], object]]] = {}  # by target path
+        self._pending: dict[str, _Running] = {}  # by target path
+        self._pending_bytes = 0
 
     def add(self, transfer: Transfer) -> None:
-        """Run a transfer: in a pool thread up to PIECE_BYTES, and otherwise at once. Those with one target keep their order."""
-        while transfer.target in self._pending or len(self._pending) >= self._pending_max:
+        """Run a transfer: in a pool thread up to MEMORY_BYTES, and otherwise at once. Those with one target keep their order."""
+        while transfer.target in self._pending:
             self._finish_oldest()
-        if transfer.is_quick or transfer.size is None or transfer.size > PIECE_BYTES:
+        if transfer.is_quick or transfer.size is None or transfer.size > MEMORY_BYTES:
+            self._run_here(transfer)
+            return
+        while len(self._pending) >= self._pending_max or self._pending_bytes + transfer.size > CONCURRENT_BYTES_MAX:
+            self._finish_oldest()
+        self._pending[transfer.target] = _Running(transfer, self._pool)
+        self._pending_bytes += transfer.size
+
+    def _run_here(self, transfer: Transfer) -> None:
+        try:
             with self._watch(transfer) as callback:
                 transfer.copy(callback)
-        else:
-            self._pending[transfer.target] = transfer, start(self._pool, lambda: transfer.copy(DEFAULT_CALLBACK))
+        except OSError:
+            self.finish()  # The earlier transfers are not affected, and their errors come first.
+            raise
 
     def finish(self) -> None:
         """Wait for all pending transfers."""
@@ -60,11 +127,11 @@ class TransferQueue:
             self._finish_oldest()
 
     def _finish_oldest(self) -> None:
-        transfer, wait = self._pending.pop(next(iter(self._pending)))
-        with self._watch(transfer) as callback:
-            wait()
-            callback.set_size(transfer.size)
-            callback.absolute_update(transfer.size)
+        target, running = next(iter(self._pending.items()))
+        with self._watch(running.transfer) as callback:
+            running.wait(callback)
+        del self._pending[target]
+        self._pending_bytes -= running.transfer.size or 0
 
     def __enter__(self) -> Self:
         return self
@@ -74,20 +141,29 @@ class TransferQueue:
             if kind is None:
                 self.finish()
         finally:
+            for running in self._pending.values():
+                running.is_cancelled = True
             self._pool.shutdown(cancel_futures=True)
 
 
-def run_transfers(transfers: Iterable[Transfer], count: int, callback: Any, tolerated: tuple[int, ...] = ()) -> None:
+def run_transfers(
+    transfers: Iterable[Transfer],
+    count: int,
+    callback: Any,
+    tolerated: tuple[int, ...] = (),
+    ignored: tuple[type[OSError], ...] = (),
+) -> None:
     """Run `count` transfers, and report them to an fsspec callback. The first error ends the work, and is raised.
 
-    An OSError whose errno is `tolerated` does not stop the other transfers, and is raised at the end.
+    An OSError whose errno is `tolerated` does not stop the other transfers, and is raised at the end. An error of
+    an `ignored` type is not raised at all.
     """
     errors: list[OSError] = []
 
     @contextmanager
     def watch(transfer: Transfer) -> Iterator[Any]:
         try:
-            with callback.branched(transfer.source, transfer.target) as child:
+            with suppress(*ignored), callback.branched(transfer.source, transfer.target) as child:
                 yield child
         except OSError as error:
             if error.errno not in tolerated:

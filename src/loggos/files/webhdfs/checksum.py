@@ -12,6 +12,8 @@ from typing import Final
 
 from crc32c import crc32c
 
+from loggos.base.interfaces import Buffer
+
 CHUNK_BYTES: Final = 512
 
 
@@ -24,9 +26,9 @@ class FileChecksum:
         self._chunks = 0
         self._rest = b""
 
-    def add(self, data: bytes) -> None:
+    def add(self, data: Buffer) -> None:
         """Add the next bytes of the file."""
-        data = self._rest + data
+        data = b"".join((self._rest, data))
         whole = len(data) - len(data) % CHUNK_BYTES
         self._take([crc32c(data[at : at + CHUNK_BYTES]) for at in range(0, whole, CHUNK_BYTES)])
         self._rest = data[whole:]
@@ -63,7 +65,7 @@ class WholeFileCrc:
         self._crc = 0
         self._size = 0
 
-    def add(self, data: bytes) -> None:
+    def add(self, data: Buffer) -> None:
         """Add the next bytes of the file."""
         self._crc = crc32c(data, self._crc)
         self._size += len(data)

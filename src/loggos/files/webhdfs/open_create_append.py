@@ -209,7 +209,8 @@ async def checksum(call: WebHdfsCall) -> HttpResponse:
     file = _readable(call, await call.require_inode())
     total = WholeFileCrc() if call.flag("crc32c") else FileChecksum(file.block_size)
     async for packet in call.files.read(call.path, file, 0, file.length):
-        total.add(b"".join(packet))
+        for chunk in packet:
+            total.add(chunk)
         await asyncio.sleep(0)
     return json({"FileChecksum": total.to_json()})
 

@@ -6,8 +6,11 @@ many as fit. A file that cannot be read has the entry null, and its client learn
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
+from loggos.base.interfaces import Buffer
 from loggos.files.context import paced
 from loggos.files.errors import FilesError
 from loggos.files.http import HttpResponse
@@ -31,7 +34,9 @@ async def _read(call: WebHdfsCall, path: str) -> tuple[json_objects.JsonObject |
             return None, b""
         checks.check_access(call.by, file, path, checks.READ)
         is_small = file.length <= OPEN_FILES_EACH_BYTES_MAX
-        packets = [b"".join(packet) async for packet in call.files.read(path, file, 0, file.length)] if is_small else []
+        packets: Sequence[Buffer] | None = call.files.read_cached(file, 0, file.length) if is_small else []
+        if packets is None:
+            packets = [b"".join(packet) async for packet in call.files.read(path, file, 0, file.length)]
     except FilesError:
         return None, b""
     return {**json_objects.status(file), "hasContent": is_small}, b"".join(packets)

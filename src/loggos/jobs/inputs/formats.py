@@ -244,7 +244,7 @@ def _parquet(input_range: InputRange) -> Iterator[Any]:
     invalid = arrow().ArrowInvalid
     from pyarrow.parquet import ParquetFile
 
-    with resolve_url(input_range.url)[0].open(input_range.path, "rb") as file:
+    with text.open_file(input_range) as file:
         try:
             table = ParquetFile(file, buffer_size=BLOCK_BYTES, pre_buffer=False)
         except invalid as error:

@@ -16,7 +16,7 @@ from itertools import accumulate, groupby, pairwise
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from loggos.base.errors import InputError
 from loggos.base.fs_glob import ANY_DEPTH, glob_entries
@@ -27,7 +27,7 @@ from loggos.base.tabular.streams import compression_of
 from loggos.jobs.directories import FsDirectory, has_protocol, resolve_url
 from loggos.jobs.inputs import formats, text, topics
 from loggos.jobs.limits import FILE_COST_BYTES, HEAD_BYTES, MAPS_MAX, RECORD_BYTES_MAX
-from loggos.jobs.records import InputRange, JobError, JobSpec, PartitionColumn, Split
+from loggos.jobs.records import FetchedRange, InputRange, JobError, JobSpec, PartitionColumn, Split
 
 _WARNINGS_MAX = 10  # that a job's log shows about its input
 
@@ -41,8 +41,25 @@ def _version(info: dict[str, Any]) -> str:
     return "/".join([str(info[name]) for name in ("size", "mtime", "modificationTime", "ETag", "generation") if name in info])
 
 
+def read_ahead(split: Split) -> Iterator[InputRange]:
+    """Yield the ranges of a split. Small files of Loggos are read in batches, and come with their content."""
+    for url, group in groupby(split, attrgetter("url")):
+        ranges = list(group)
+        if len(ranges) == 1 or not url.startswith("loggos://"):
+            yield from ranges
+            continue
+        found = resolve_url(url)[0]._small_files([each.path for each in ranges])
+        for each, (info, content) in zip(ranges, found, strict=True):
+            if content is not None and _version(info) == each.version:
+                yield FetchedRange(**asdict(each), content=content)
+            else:
+                yield each
+
+
 def check_unchanged(input_range: InputRange) -> None:
     """Raise InputError if an input file's size or modification time has changed since the job's splits were computed."""
+    if isinstance(input_range, FetchedRange):
+        return
     if input_range.version and _version(resolve_url(input_range.url)[0].info(input_range.path)) != input_range.version:
         raise InputError(f"{input_range.path} has changed since the job began: run it again, with --snapshot on loggos://")
 

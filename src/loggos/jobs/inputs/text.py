@@ -8,19 +8,27 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import IO
+from io import BytesIO
+from typing import IO, cast
 
 from loggos.base.errors import InputError
 from loggos.base.tabular.encoding import encoding_of
 from loggos.base.tabular.streams import decoded, decompressed, has_cr_line_ends, split_lines
 from loggos.jobs.directories import resolve_url
 from loggos.jobs.limits import BLOCK_BYTES, HEAD_BYTES, RECORD_BYTES_MAX
-from loggos.jobs.records import InputRange
+from loggos.jobs.records import FetchedRange, InputRange
 
 
 def is_splittable(head: bytes, encoding: str) -> bool:
     """Return whether a reader can start in the middle of a file that begins with `head`. `encoding` is the user's, or ""."""
     return encoding_of(head, encoding)[0] == "utf-8" and not has_cr_line_ends(head)
+
+
+def open_file(input_range: InputRange) -> IO[bytes]:
+    """Open the whole file of a range."""
+    if isinstance(input_range, FetchedRange):
+        return BytesIO(input_range.content)
+    return cast("IO[bytes]", resolve_url(input_range.url)[0].open(input_range.path, "rb"))
 
 
 @contextmanager
@@ -29,10 +37,7 @@ def open_decompressed(input_range: InputRange) -> Iterator[tuple[IO[bytes], byte
 
     It yields the file object and the first decompressed bytes, which have already been read from it.
     """
-    with (
-        resolve_url(input_range.url)[0].open(input_range.path, "rb") as file,
-        decompressed(file, input_range.path, HEAD_BYTES) as opened,
-    ):
+    with open_file(input_range) as file, decompressed(file, input_range.path, HEAD_BYTES) as opened:
         yield opened
 
 

@@ -137,7 +137,9 @@ class LoggosRoot(ObjectRoot):
         headers = {name: value.encode("latin-1").decode(errors="surrogateescape") for name, value in stored.items()}
         pieces: Pieces = partial(self.fs.stream, info["name"]) if info["type"] == "file" else tuple  # tuple() yields no content.
         mode = permissions_of(info).mode if info["type"] == "file" else 0
-        return Content(info["size"], object_headers.of_object(headers), pieces, mode)
+        is_below = info["type"] == "file" and info["name"].startswith(self.top)
+        quick_checksum = partial(self.checksum, info["name"].removeprefix(self.top)) if is_below else None
+        return Content(info["size"], object_headers.of_object(headers), pieces, mode, quick_checksum)
 
     def has(self, key: str) -> bool:
         """Return whether a file exists. Raises PermissionError for one that the user's grants hide from listings."""

@@ -21,7 +21,7 @@ from loggos.client.files.errors import os_error
 from loggos.client.files.mirror import headers
 from loggos.client.files.mirror.listings import prefixes
 from loggos.client.files.mirror.overlap import check_roots
-from loggos.client.files.mirror.roots import TEMPORARY_NAME, Content, ObjectRoot, Root, checksum
+from loggos.client.files.mirror.roots import TEMPORARY_NAME, Content, ObjectRoot, Root
 from loggos.client.files.mirror.steps import Step, one_by_one
 
 
@@ -152,7 +152,7 @@ class ObjectMirror:
             return False
         if is_too_open(copy.mode, self._allowed(name), is_directory=False):
             return False
-        return checksum(original.pieces()) == checksum(copy.pieces())
+        return original.checksum() == copy.checksum()
 
     def copy(self, name: str, on_progress: Callable[[int], object]) -> None:
         """Copy an object, read it back, and raise OSError if the copy differs. `on_progress` receives the size of each chunk."""
@@ -160,7 +160,7 @@ class ObjectMirror:
         sent = original.headers or headers.of_file(name)
         reading = _Reading(name, original, on_progress)
         copy = self._target.put(name, original.size, sent, reading.pieces, self._allowed(name))
-        if checksum(copy.pieces()) != (original.size, reading.crc):
+        if copy.checksum() != (original.size, reading.crc):
             raise os_error(errno.EIO, name, "its copy differs: does another program write to the target? Mirror again")
         changes = [] if original.headers is None else headers.differences(sent, copy.headers or {})
         if changes:

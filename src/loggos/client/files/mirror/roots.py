@@ -43,6 +43,11 @@ class Content(NamedTuple):
     headers: Headers | None
     pieces: Pieces
     mode: int = 0  # its permission bits, if it is an object of Loggos
+    quick_checksum: Callable[[], tuple[int, int]] | None = None  # has the store compute `checksum`
+
+    def checksum(self) -> tuple[int, int]:
+        """Return the size and the CRC-32C of the content."""
+        return self.quick_checksum() if self.quick_checksum else checksum(self.pieces())
 
 
 class LocalFiles(LocalFileSystem):  # type: ignore[misc]
