@@ -101,7 +101,7 @@ def test_other_traffic_passes(new, old):
 
 @pytest.mark.parametrize(("stalls_s", "cause"), [((12,), ""), ((12, 13, 14), ""), ((12, 23), "did not answer 42 of")])
 def test_the_queue_of_a_single_stall_prolongs_the_trial_and_only_a_second_stall_fails_it(stalls_s, cause):
-    tally = Tally("new", ["old"])
+    tally = Tally(["new"], ["old"])
     verdicts = []
     for now_s in range(24):
         unanswered = 21 * sum(now_s >= each for each in stalls_s)
@@ -124,7 +124,7 @@ def test_the_queue_of_a_single_stall_prolongs_the_trial_and_only_a_second_stall_
 def test_without_a_queue_in_the_proxy_overload_does_not_revert_a_replica_that_serves_as_much_as_the_old_ones(
     new, each_old, reverts
 ):
-    tally = Tally("new", ["old1", "old2"])
+    tally = Tally(["new"], ["old1", "old2"])
     tally.add({"proxy": {}})
     tally.add({"proxy": {"new": new, "old1": each_old, "old2": each_old}})
     assert bool(traffic_failure(tally.new, tally.old)) == reverts
@@ -132,7 +132,7 @@ def test_without_a_queue_in_the_proxy_overload_does_not_revert_a_replica_that_se
 
 
 def test_with_a_queue_in_the_proxy_late_requests_count_although_the_old_replicas_have_some():
-    tally = Tally("new", ["old"])
+    tally = Tally(["new"], ["old"])
     tally.add({"proxy": {}})
     for now_s in (1, 12):
         new = Outcomes(10 * now_s, 0, 9 * now_s, 7_000, has_queue=True)
@@ -142,7 +142,7 @@ def test_with_a_queue_in_the_proxy_late_requests_count_although_the_old_replicas
 
 def paced(new_per_s, old_per_s=lambda now_s: 30, is_full=True, growth=1, waiting_ms=200):
     """Return the pace after 30 s beside two old replicas."""
-    tally = Tally("new", ["old1", "old2"], growth)
+    tally = Tally(["new"], ["old1", "old2"], growth)
     new = old = 0
     for now_s in range(31):
         new += new_per_s(now_s)
@@ -204,7 +204,7 @@ def test_equal_revisions_are_rarely_distinguished(share):
 
 
 def test_a_tally_sums_all_proxies_from_the_start_of_the_trial():
-    tally = Tally("new", ["old"])
+    tally = Tally(["new"], ["old"])
     tally.add({"a": {"old": Outcomes(1_000)}, "b": {"old": Outcomes(0, 70)}})
     tally.add({"a": {"old": Outcomes(1_005), "new": Outcomes(0, 2)}})
     tally.add({"a": {}, "b": {"old": Outcomes(1, 70), "new": Outcomes(0, 3, 1, 6_000), "other": Outcomes(9)}})

@@ -3,6 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from loggos.fleet.api.diagnosis import diagnose
+from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.managed.views import Activity, ArchiveStatus, DatabaseView, ServiceConnections
 from loggos.fleet.rules.overlap import _connectable, decides_overlap, further_replicas, held_back
 from loggos.fleet.specs.workloads import SecretRef
@@ -118,3 +120,34 @@ def test_the_users_of_a_database_share_half_of_its_spare_connections(used, per_r
     users = tuple(ServiceConnections(name, 4 * count, count) for name, count in per_replica.items())
     view = DatabaseView("db", "ready", (), ArchiveStatus(), activity=Activity(0, used, 97), connections=users)
     assert _connectable(world.machine, world.workload(), view) == further
+
+
+def overlapping(count):
+    world = updating(**{**WEB, "count": count}, cpu=10)
+    allow(world, count)
+    return world
+
+
+def listed(world):
+    """Return the replicas on trial that may get requests."""
+    held = held_back(world.machine, "api")
+    return [task for task in world.open() if task.is_on_trial and task.is_published and task.id not in held]
+
+
+def test_replicas_stay_held_back_until_a_returning_agent_has_adopted_them():
+    world = overlapping(9)
+    world.join(2)  # which is live again, so proxies use the replicas that are listed for it
+    assert len(listed(world)) == 1
+
+
+def test_replicas_stay_held_back_while_all_nodes_are_silent():
+    world = overlapping(9)
+    for node in world.hosts:
+        world.silence(node)
+    assert len(listed(world)) == 1
+
+
+def test_a_replica_that_is_held_back_says_so():
+    world = overlapping(3)
+    findings = diagnose(rows_of(world.machine, world.workload()), world.now_ms)
+    assert [(each.what.split(":")[0], each.tasks) for each in findings] == [("On trial", (4,)), ("Held back", (5, 6))]

@@ -4,9 +4,12 @@ import asyncio
 
 import pytest
 
+from loggos.base.addresses import split_address
 from loggos.fleet.relay.addresses import targets_of
 from loggos.fleet.relay.targets import Rank
+from loggos.protocols.service_watch import Outcomes, Traffic, usable_addresses
 from tests.fleet.simulation import faults
+from tests.fleet.simulation.proxy import Proxy
 from tests.fleet.simulation.runner import RETURN_500
 from tests.fleet.simulation.test_trials import Service
 
@@ -129,3 +132,73 @@ def test_one_replica_at_a_time(more):
         assert await web.ending() == (["v2"] * 3, "")
 
     Site(0).play(script)
+
+
+class Visitors(Proxy):
+    """Sends `per_s` short requests a second. The version v2 fails `share` of them, although its front page works."""
+
+    def __init__(self, home, sites, per_s, share):
+        super().__init__(home, sites)
+        self._starts = 100
+        self._per_s = per_s
+        self._share = share
+
+    async def _send_requests(self):
+        while True:
+            await asyncio.sleep(self._draws.expovariate(self._per_s))
+            addresses = [address for service in self._listing.services for address in usable_addresses(service.replicas)]
+            if not addresses:
+                continue
+            address = self._draws.choice(addresses)
+            host, port = split_address(address)
+            if process := self._sites[host].runner.serving(port):
+                has_failed = "v2" in process.launch.command and self._draws.chance(self._share)
+                counts = self._traffic.get("web", Traffic()).replicas
+                before = counts.get(address, Outcomes())
+                after = Outcomes(before.succeeded + (not has_failed), before.failed + has_failed)
+                self._traffic = {"web": Traffic(replicas={**counts, address: after}, has_queue=True)}
+
+
+def is_reverted(seed, replicas, per_s, share):
+    causes = []
+
+    async def script(web):
+        await web.open(replicas, has_visitors=False)
+        sites = list(web.sites.values())
+        for site in sites:
+            web.proxies[site.node] = Visitors(site, sites, per_s / len(sites), share)
+            web.proxies[site.node].start()
+        await web.deploy("v2", keys(replicas))
+        workloads = web.ledger.machine.workloads
+        await web.until(lambda: workloads["web"].failure or workloads["web"].stable == 2, "the rollout does not end")
+        causes.append(workloads["web"].failure)
+        web._stop_proxies()
+
+    Site(seed).play(script)
+    return bool(causes[0])
+
+
+def test_a_restart_of_one_node_lets_in_no_replica_that_is_held_back():
+    async def script(web):
+        await web.open(9)
+        await web.deploy("v2", keys(9))
+        await asyncio.sleep(1)
+        faults.crash_control(web, web.sites[2], 6)
+        counts = set()
+        for _ in range(850):
+            counts.add(len(web.visited("v2")))
+            await asyncio.sleep(0.01)
+        assert counts == {1}
+        assert await web.ending() == (["v2"] * 9, "")
+
+    Site(0).play(script)
+
+
+@pytest.mark.parametrize("seed", [1, 7, 8])
+def test_a_release_that_fails_half_of_ten_requests_a_second_is_reverted(seed):
+    assert is_reverted(seed, 10, 10, 0.5)
+
+
+@pytest.mark.parametrize("seed", [0, 1, 4])
+def test_a_release_that_fails_every_request_of_a_quiet_site_is_reverted(seed):
+    assert is_reverted(seed, 10, 0.5, 1.0)

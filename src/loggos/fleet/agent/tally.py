@@ -57,15 +57,16 @@ def _add(sample: Sample, now: Outcomes, before: Outcomes) -> None:
 class Tally:
     """Adds up the proxies' cumulative counts from their first reports on, so that both samples cover the same time.
 
-    `growth` is the number of new replicas that take the place of one old replica.
+    `new_addresses` are those of one replica, or of all that are tried together. `growth` is the number of new replicas that take
+    the place of one old replica.
     """
 
-    def __init__(self, new_address: str, old_addresses: Collection[str], growth: float = 1.0) -> None:
+    def __init__(self, new_addresses: Collection[str], old_addresses: Collection[str], growth: float = 1.0) -> None:
         self.new = Sample()
         self.old = Sample(replicas=len(old_addresses) * growth)
         self.pace = Pace()
         self.was_overloaded = False  # an old replica has been full
-        self._samples = {**dict.fromkeys(old_addresses, self.old), new_address: self.new}
+        self._samples = dict.fromkeys(old_addresses, self.old) | dict.fromkeys(new_addresses, self.new)
         self._last: Reports = {}
         self._last_s = 0.0
         self._first_unanswered_s = 0.0

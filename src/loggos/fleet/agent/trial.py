@@ -4,12 +4,14 @@ Each second, the replica is compared with the old ones in two ways: by its users
 by its front page, which needs no users. Nothing is stored, so an agent that restarts begins the trial again.
 A trial runs on the replica's clock, which leaves out the time for which it is starved of CPU.
 
-A replica that is held back (fleet/rules/overlap.py) gets no requests until another has passed. Its own are compared after that.
+A replica that is held back (fleet/rules/overlap.py) gets no requests until another has passed. After that, its own are
+compared, and also those of all new replicas together, since each of many gets few.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from math import inf
@@ -30,6 +32,7 @@ from loggos.fleet.rules.trials import (
     can_fail_release,
     is_doubtful,
     is_strict,
+    lacks_evidence,
     lone_failure,
     pace_failure,
     traffic_failure,
@@ -41,7 +44,7 @@ from loggos.fleet.state.table_rows import RolloutState, Task
 
 FRONT_PAGE: Final = "front_page"  # the request between agents for `front_page_problem`
 ROUND_S: Final = 1.0
-FOLLOWING_S: Final = 2.0  # for which a replica that was held back serves, after the verdict on another
+FOLLOWING_S: Final = 2.0  # for which a replica that was held back serves at least, after the verdict on another
 EXTENSION_S: Final = 20.0  # of a doubtful trial; longer than HUNG_MS
 PAGE_FAILURES_MIN: Final = 3  # in a row, over at least PAGE_FAILING_S
 PAGE_FAILING_S: Final = 4.0
@@ -102,9 +105,9 @@ class Trial:
         self._old = [each for each in others if each.is_active and each.port and not each.is_on_trial and not each.is_orphaned]
         old_count = max((machine.spec_of(each).count for each in self._old), default=0)
         self._growth = max(self._spec.count / old_count, 1.0) if old_count else 1.0  # more replicas may each be smaller
-        self._tally = self._fresh_tally()
+        self._tally = self._tally_of([task])
         self._serves_since_s = -inf  # which is inf while it is held back
-        self._had_visitors = False  # whether the old replicas had any meanwhile
+        self._joint: Tally | None = None  # of all new replicas, after this one was held back from visitors
         may_revert = workload.rollout is RolloutState.ROLLING and workload.stable not in (0, task.revision)
         may_revert |= can_fail_release(machine, task)  # which may have added or renamed the service
         self._is_compared = may_revert and (bool(self._old) or is_strict(self._spec))
@@ -143,13 +146,11 @@ class Trial:
                 if steady_since_s >= deadline_s:
                     return f"did not stay ready for {needed_s:g} s: {self._health.last_problem}"
             self._follow_hold()
-            tally = self._tally
-            left_s = max(steady_since_s + needed_s, self._serves_since_s + self._serving_s(needed_s)) - self._now_s()
-            is_final = left_s <= -EXTENSION_S
+            is_final = self._left_s(steady_since_s) <= -EXTENSION_S
             if failure := self._memory_failure() or await self._traffic_failure(is_final) or await self._page_failure():
                 return failure
-            has_doubts = self._health.is_failing or self._page_failures_s or tally.pace.lags or is_doubtful(tally.new, tally.old)
-            is_over = is_final or (left_s <= 0 and not has_doubts)
+            left_s = self._left_s(steady_since_s)
+            is_over = is_final or (left_s <= 0 and not self._has_doubts())
             may_hang = not self._health.is_ready or self._health.is_silent_since(steady_since_s + needed_s)
             if is_over and not may_hang:
                 return ""
@@ -179,14 +180,23 @@ class Trial:
             self._serves_since_s = inf
         elif self._serves_since_s == inf:
             self._serves_since_s = self._now_s()
-            self._had_visitors = self._tally.old.total > 0 or self._tally.old.has_work
-            self._tally = self._fresh_tally()
+            if self._tally.old.total or self._tally.old.has_work:
+                tasks = self._context.machine.open_tasks_of(self._task.workload)
+                self._joint = self._tally_of(each for each in tasks if each.revision == self._task.revision)
+            self._tally = self._tally_of([self._task])
 
-    def _serving_s(self, needed_s: float) -> float:
-        """Return for how long a replica that was held back must serve. It may have taken the place of the first one."""
-        if not has_passed(self._context.machine, self._task):
-            return needed_s
-        return min(FOLLOWING_S, needed_s) if self._had_visitors else 0.0
+    def _left_s(self, steady_since_s: float) -> float:
+        """Return the time until the replica has both stayed ready and served for long enough."""
+        joint = self._joint
+        if not has_passed(self._context.machine, self._task) or (joint and lacks_evidence(joint.new, joint.old)):
+            serving_s = self._needed_s
+        else:
+            serving_s = min(FOLLOWING_S, self._needed_s) if joint else 0.0
+        return max(steady_since_s + self._needed_s, self._serves_since_s + serving_s) - self._now_s()
+
+    def _has_doubts(self) -> bool:
+        looks_worse = any(is_doubtful(tally.new, tally.old) for tally in (self._tally, self._joint) if tally)
+        return self._health.is_failing or bool(self._page_failures_s) or self._tally.pace.lags or looks_worse
 
     async def _pause(self, seconds: float) -> None:
         """Wait for the next round, which begins at once when the replica stops being held back."""
@@ -198,8 +208,8 @@ class Trial:
                 while self._is_held_back():
                     await self._context.changed(seconds)
 
-    def _fresh_tally(self) -> Tally:
-        return Tally(self._address(self._task), [self._address(each) for each in self._old], self._growth)
+    def _tally_of(self, new: Iterable[Task]) -> Tally:
+        return Tally([self._address(each) for each in new], [self._address(each) for each in self._old], self._growth)
 
     def _memory_failure(self) -> str:
         """A server replaces a worker that was killed, so the replica itself does not restart."""
@@ -212,12 +222,18 @@ class Trial:
         if not self._is_compared or not self._spec.routes:
             return ""
         tally = self._tally
-        tally.add(await reports_of(self._context, self._task.workload), self._context.env.clock.monotonic())
+        reports = await reports_of(self._context, self._task.workload)
+        for each in filter(None, (tally, self._joint)):
+            each.add(reports, self._context.env.clock.monotonic())
         if not self._old:
             return lone_failure(tally.new)
         gets_its_share = not self._spec.is_sticky  # otherwise the old replicas keep their visitors
         is_pace_due = is_final and gets_its_share
         failure = traffic_failure(tally.new, tally.old, is_final=is_final) or (pace_failure(tally.pace) if is_pace_due else "")
+        if not failure and self._joint:
+            tally = self._joint
+            failure = traffic_failure(tally.new, tally.old, is_final=is_final)
+            failure = failure and f"and the other new replicas {failure}"
         self._was_late = bool(failure) and tally.new.failed < FINAL_MIN
         return failure
 

@@ -295,6 +295,9 @@ def _of_started_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iter
         if spec.image or spec.image_build:
             what = "Unpacking its image, or starting." if spec.image else "Building an image."
         yield Finding("starting", what, is_problem=False, tasks=(task.id,))
+    elif task.id in rows.held_back and task.is_ready:
+        what = "Held back: it gets requests once another replica has passed its trial."
+        yield Finding("on_trial", what, is_problem=False, tasks=(task.id,))
     elif task.is_on_trial and task.is_ready:
         what = f"On trial: it counts once it has stayed healthy for {rows.trials_ms[task.id] / 1000:g} s."
         yield Finding("on_trial", what, is_problem=False, tasks=(task.id,))

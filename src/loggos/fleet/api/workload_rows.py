@@ -12,6 +12,7 @@ from loggos.fleet.choices.rules import choices_of, what_to_start
 from loggos.fleet.rules.constraints import is_open_to
 from loggos.fleet.rules.dependencies import leaving_users, why_unavailable
 from loggos.fleet.rules.outdated_secrets import Outdated, outdated_secrets
+from loggos.fleet.rules.overlap import held_back
 from loggos.fleet.rules.trials import trial_ms
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.applications import is_release_command
@@ -42,6 +43,7 @@ class WorkloadRows:
     outdated: tuple[Outdated, ...] = ()
     is_paused: bool = False  # because the cluster has yielded to another one
     trials_ms: Mapping[int, int] = field(default_factory=dict)  # for how long each task on trial must stay ready
+    held_back: frozenset[int] = frozenset()  # the tasks on trial that get no requests yet
 
     @property
     def name(self) -> str:
@@ -125,6 +127,7 @@ def rows_of(machine: FleetStateMachine, workload: Workload) -> WorkloadRows:
         outlasting=tuple(task.id for task in draining if leaving_users(machine, task)),
         outdated=tuple(outdated_secrets(machine, workload)),
         trials_ms={task.id: trial_ms(machine, task) for task in machine.open_tasks_of(name) if task.is_on_trial},
+        held_back=frozenset(held_back(machine, name)),
     )
 
 

@@ -49,18 +49,25 @@ def has_passed(tables: FleetTables, task: Task) -> bool:
 def held_back(tables: FleetTables, service: str) -> set[int]:
     """Return the ids of the replicas that get no requests, because their revision awaits its first verdict.
 
-    One replica of that revision serves, and a further one for each proven replica that is missing.
+    One replica of that revision serves, or as many as there are proven ones missing.
     """
     tasks = tables.open_tasks_of(service)
     proven = [task for task in tasks if not task.is_on_trial]
     held: set[int] = set()
     for revision in {task.revision for task in tasks} - {task.revision for task in proven}:
         if may_overlap(tables.revisions[service, revision].spec):
-            missing = tables.workloads[service].replicas - sum(task.is_published and tables.is_visible(task) for task in proven)
+            missing = tables.workloads[service].replicas - sum(_may_serve(tables, task) for task in proven)
             # A draining replica keeps its place, or another would serve while a failed revision is being stopped.
             placed = (task for task in tasks if task.revision == revision and task.state <= TaskState.DRAINING)
-            held.update([task.id for task in placed if tables.is_visible(task)][max(missing, 1) :])
+            in_turn = sorted(placed, key=lambda task: not tables.is_visible(task))
+            held.update(task.id for task in in_turn[max(missing, 1) :])
     return held
+
+
+def _may_serve(tables: FleetTables, task: Task) -> bool:
+    """A replica outlives its agent, so a silent node is no reason to let in another."""
+    node = tables.nodes.get(task.node)
+    return task.is_published and not task.is_orphaned and node is not None and not node.is_gone
 
 
 def decides_overlap(tables: FleetTables, task: Task) -> bool:
@@ -102,7 +109,7 @@ def _connectable(tables: FleetTables, workload: Workload, view: DatabaseView | N
 
     All its users may be rolling out, so each gets the same share of its replicas, after one extra replica for each.
     """
-    activity = view and view.activity
+    activity = view.activity if view else None
     if view is None or activity is None or activity.connections is None or activity.connections_max is None:
         return 0
     per_replica = {workload.name: 1} | {user.service: max(user.per_replica, 1) for user in view.connections}

@@ -125,6 +125,11 @@ class Sample:
         return self.succeeded + self.failed + self.unanswered
 
     @property
+    def bad_share(self) -> float:
+        """The share of the requests that have failed or stayed unanswered."""
+        return (self.failed + self.unanswered) / max(self.total, 1)
+
+    @property
     def mostly_fails(self) -> bool:
         """Whether most requests have failed or stayed unanswered."""
         return 2 * self.succeeded < self.total
@@ -204,6 +209,11 @@ def is_doubtful(new: Sample, old: Sample) -> bool:
     if new.unanswered >= UNANSWERED_MIN and _is_clearly_more(new.unanswered, new.total, old.unanswered, old.total, CHANCE_MAX):
         return True
     return (new.mostly_fails and not old.mostly_fails) or (new.waiting_ms >= SLOW_MS and old.is_prompt)
+
+
+def lacks_evidence(new: Sample, old: Sample) -> bool:
+    """Return whether replicas that were held back have had too few requests, or too many bad ones, to pass early."""
+    return new.total < FINAL_MIN or new.bad_share > old.bad_share + MARGIN
 
 
 def _is_behind_own_queue(new: Sample, old: Sample) -> bool:
