@@ -170,6 +170,7 @@ def is_reverted(seed, replicas, per_s, share):
             web.proxies[site.node].start()
         await web.deploy("v2", keys(replicas))
         workloads = web.ledger.machine.workloads
+        await asyncio.sleep(45)  # for two trials and an extension
         await web.until(lambda: workloads["web"].failure or workloads["web"].stable == 2, "the rollout does not end")
         causes.append(workloads["web"].failure)
         web._stop_proxies()
