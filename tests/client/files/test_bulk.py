@@ -276,3 +276,11 @@ def test_a_tree_is_listed_in_batches_that_leave_out_nothing(files, top):
     assert files.find(top, withdirs=True) == sorted([top, *sizes, *paths])
     Relay(files, as_to_an_older_node)
     assert files.glob(f"{top}/*/*") == paths
+
+
+@pytest.mark.parametrize("collection", [tuple, set, iter])
+def test_cat_takes_any_collection_of_paths(files, top, collection):
+    contents = {f"{top}/a": b"1", f"{top}/b": b"2"}
+    files.pipe(contents)
+    assert files.cat(collection(contents)) == contents
+    assert files.cat(collection([f"{top}/a"])) == {f"{top}/a": b"1"}

@@ -425,7 +425,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if options:
             return super().cat(path, recursive, on_error, **options)
         paths = self.expand_path(path, recursive)
-        is_one_path = not isinstance(path, list) and paths == [self._strip_protocol(path)]
+        is_one_path = isinstance(path, str | os.PathLike) and paths == [self._strip_protocol(path)]
         if is_one_path and not (recursive and self.isdir(path)):
             return self.cat_file(paths[0])
         contents = {}
