@@ -290,6 +290,6 @@ def _checksum(shell: FsShell, paths: Paths) -> None:
     Example: loggos fs checksum /data/orders.csv
     """
     for is_small, alike in groupby(shell.expand(paths), lambda each: each[1]["length"] <= PIECE_BYTES):
-        for group in [alike] if is_small else batched(alike, 1, strict=True):  # Ctrl-C can interrupt only a single request.
+        for group in [alike] if is_small else batched(alike, 1, strict=True):  # A node reads the whole file.
             for path, _, total in shell.gather(group, partial(shell.api.get, "GETFILECHECKSUM")):
                 print(path, total["algorithm"], total["bytes"][: 2 * total["length"]], sep="\t")

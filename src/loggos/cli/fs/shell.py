@@ -9,7 +9,7 @@ import posixpath
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from glob import has_magic
 from itertools import batched
 from typing import Final
@@ -206,13 +206,12 @@ class FsShell:
     def change_paths(self, found: Iterable[PathStatus], change: Callable[[str, FileStatus], str | None]) -> list[str]:
         """Change distinct paths, several at a time, and return the directories among them."""
         directories = []
-        with closing(run_by_level(lambda each: change(*each), found, lambda each: each[0])) as changes:
-            for (path, status), wait in changes:
-                with self.reporting_errors(path):
-                    if line := wait():
-                        print(line)
-                if is_directory(status):
-                    directories.append(path)
+        for (path, status), wait in run_by_level(lambda each: change(*each), found, lambda each: each[0]):
+            with self.reporting_errors(path):
+                if line := wait():
+                    print(line)
+            if is_directory(status):
+                directories.append(path)
         return directories
 
     def emit(self, text: str, value: object = None) -> None:

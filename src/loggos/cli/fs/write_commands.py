@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import re
 import time
-from contextlib import closing
 from functools import partial
 from itertools import groupby
 from typing import Annotated, Any, Final
@@ -84,10 +83,9 @@ def _mv(shell: FsShell, sources: Sources, target: Target) -> None:
     has_distinct_paths = len({path for move in moves for path in move}) == 2 * len(moves)
     are_independent = has_distinct_paths and not any(is_directory(status) for _, status in found)
     for group in [moves] if are_independent else [[move] for move in moves]:
-        with closing(run_ahead(lambda move: shell.fs.rename_atomically(*move), group)) as renames:
-            for (source, _), wait in renames:
-                with shell.reporting_errors(source):
-                    wait()
+        for (source, _), wait in run_ahead(lambda move: shell.fs.rename_atomically(*move), group):
+            with shell.reporting_errors(source):
+                wait()
 
 
 @fs_command("rm", _CHANGE, alias="rmr")

@@ -12,10 +12,11 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from loggos.base.file_modes import allowed_bits
+from loggos.base.run_ahead import start_in_thread
 from loggos.client.files.atomic_write import atomic_local_file
 from loggos.client.files.copy_modes import permissions_of
 from loggos.client.files.limits import BATCH_FILES_MAX, BATCH_PATHS_BYTES, PIECE_BYTES
-from loggos.client.files.transfers import Transfer, start_reading
+from loggos.client.files.transfers import Transfer
 from loggos.client.files.webhdfs import Fetched, WebHdfs
 
 _WHOLE: Final = slice(None)
@@ -52,7 +53,7 @@ def read_ahead(api: WebHdfs, paths: Sequence[str]) -> Iterator[Fetched | None]:
     batch = fetch(0)
     count = len(batch)
     while count < len(paths):
-        wait = start_reading(partial(fetch, count))
+        wait = start_in_thread(partial(fetch, count))
         yield from batch
         batch = wait()
         count += len(batch)

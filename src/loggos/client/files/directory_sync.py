@@ -21,6 +21,7 @@ from crc32c import crc32c
 
 from loggos.base.errors import ClientError
 from loggos.base.file_modes import ALL_BITS, bits_below, is_too_open
+from loggos.base.run_ahead import start_in_thread
 from loggos.client.errors import ConnectError
 from loggos.client.files.errors import os_error
 from loggos.client.files.filesystem import LoggosFileSystem
@@ -31,7 +32,6 @@ from loggos.client.files.mirror.overlap import check_roots
 from loggos.client.files.mirror.roots import BROKEN_LINK, TEMPORARY_NAME, TEMPORARY_SUFFIX, Root
 from loggos.client.files.mirror.steps import Step
 from loggos.client.files.mirror.urls import open_root
-from loggos.client.files.transfers import start_reading
 
 _DIFFERS: Final = "its copy differs, and is not kept: was it changed meanwhile? Mirror again"
 _Inode = tuple[int, int]  # the device and the inode number
@@ -178,7 +178,7 @@ class DirectoryMirror:
             return False
         if self.sizes[name] <= MEMORY_BYTES:  # Such files are compared concurrently anyway.
             return self._source.checksum(name) == self._target.checksum(name)
-        wait = start_reading(partial(self._target.checksum, name))
+        wait = start_in_thread(partial(self._target.checksum, name))
         return self._source.checksum(name) == wait()
 
     def _may_be_same(self, name: str) -> bool:

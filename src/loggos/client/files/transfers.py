@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, contextmanager, suppress
-from threading import Lock, Thread
+from threading import Lock
 from typing import Any, Final, NamedTuple, Self
 
 from fsspec.callbacks import Callback
@@ -35,23 +35,6 @@ class Transfer(NamedTuple):
 
 # The block of this context manager gets a progress callback, and raises the transfer's error.
 Watch = Callable[[Transfer], AbstractContextManager[Any]]
-
-
-def start_reading[T](read: Callable[[], T]) -> Callable[[], T]:
-    """Start work that changes nothing in a thread, and return a function that waits for its result. An exit does not wait."""
-    future: Future[T] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(read())
-        except BaseException as error:
-            future.set_exception(error)
-
-    try:
-        Thread(target=run, name="loggos-files-reader", daemon=True).start()
-    except RuntimeError:  # as in an `atexit` handler
-        return read
-    return future.result
 
 
 class _Running(Callback):  # type: ignore[misc]
