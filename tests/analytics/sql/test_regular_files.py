@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import os
 import re
 import subprocess
 import sys
@@ -21,10 +22,12 @@ CAREFUL = {"json": "ignore_errors=false", "csv": "nullstr=''"}  # defaults, but 
 NUMBERS = [
     *("0", "-0", "7", "999999999999999", "9007199254740993", "8999999999999999999", "9223372036854775808", "1.0", "-0.0", "0.1"),
     *("1234567890.12345", "0.30000000000000004", "0.12345678901234567", "1e5", "1.5E-99", "1e999", "NaN", "null"),
+    *("0.10000000000000001", "1.2345678901234568e-05", "9007199254740993.0", "1.0000000000000000000000"),
 ]
 TEXTS = [
     *('""', '"007"', '"7.25"', '"tea"', '"c17"', '"Jan-26"', '"\\u20ac5"', '"\\u0035"', '"５"', '"K\\u00f6ln \\"x\\" \\/"'),
     *('"\\ud83d\\ude00"', '"a\\u0000b"', '"2026-01-02"', '"2026-02-30"', '"2026/01/02"', '"01-02-2026"', '"13/01/2026"'),
+    *('"10.0.0.1"', '"1.2.2026"', '"1 M\\u00e4rz 2026"'),
     *('"Köln"', '"12:30:00"', '"2026-01-02 03:04:05.5"', '"2026-01-02T03:04:05Z"', '"2026-01-02T03:04:05.1234567+01:00"'),
     "null",
 ]
@@ -103,6 +106,17 @@ def test_every_pair_of_json_values(compare, values, query, use):
         (["1", "1.0", "1e5"], True),
         (["9007199254740993", "0.5"], False),
         (["0.12345678901234567"], False),
+        (["0.30000000000000004", "7", "1.50", "1.2345678901234568e-05", "0.10000000000000001", "null"], True),
+        (["0.30000000000000004", "0.30000000000000005"], False),
+        (["0.30000000000000004", "9007199254740993"], False),
+        (['{"é,:": [0.30000000000000004, null]}', '{"é,:": null}', '{"\\u00e9,:": [1e5]}', "{}"], True),
+        (['{"é,:": [0.30000000000000004]}', '{"\\u00e9,:": [0.30000000000000005]}'], False),
+        (['{"é": 0.30000000000000005}'], False),
+        (['{"\\"": 0.30000000000000005}'], False),
+        (['{"x": 1, "y": 1}', '{"x": 1, "z": 1}', '{"y": 1, "z": 1}'], True),
+        (['{"x": 1, "y": 1, "x": 2}'], False),
+        (['"10.0.0.1"', '"1.2.3"'], True),
+        (['"1.2.2026"', '"1 May 2026"'], False),
         (['"007"', '"2026-01-02"'], True),
         (['"2026-01-02"', '"2026-01-02 03:04:05.5"'], True),
         (['"2026-01-02T03:04:05+01:00"'], True),
@@ -143,6 +157,12 @@ def test_a_type_widens_in_a_later_chunk(compare, suffix):
     assert compare("csv", "SELECT sum(n) FROM F", "n,other\n" + f"1,{LONG}\n" * count + "0.5,x", suffix=suffix)
 
 
+@pytest.mark.parametrize(("last", "is_regular"), [("0.7000000000000001", True), ("0.30000000000000005", False)])
+def test_a_long_fraction_in_a_later_chunk(compare, last, is_regular):
+    usual = f'{{"n": 0.30000000000000004, "other": "{LONG}"}}\n' * (2 * CHUNK_BYTES // len(LONG))
+    assert compare("json", "SELECT min(n), max(n) FROM F", f'{usual}{{"n": {last}}}') == is_regular
+
+
 @pytest.mark.parametrize("selected", ["read_json", "read_json.*", "COLUMNS('a')", "#1", "*"])
 def test_a_column_is_typed_if_a_query_reads_it_without_its_name(compare, selected):
     assert compare("json", f"SELECT {selected} FROM F", lines("1"))
@@ -169,6 +189,18 @@ def test_a_record_that_is_appended_after_the_proof_is_not_rounded(session, tmp_p
             total()
     else:
         assert total() == [("3",)]
+
+
+@pytest.mark.parametrize("is_renamed", [True, False])
+def test_a_file_that_is_replaced_after_the_proof_is_not_rounded(session, tmp_path, is_renamed):
+    path = tmp_path / "a.jsonl"
+    path.write_text(lines("100"))
+    os.utime(path, (0, 0))
+    with pytest.raises(SqlError, match="changed while it was read"), session.run(f"SELECT sum(a) FROM '{path}'") as result:
+        written = tmp_path / "next" if is_renamed else path
+        written.write_text(lines("2.5"))
+        written.rename(path)
+        list(result.text_rows())
 
 
 @pytest.mark.parametrize("suffix", ["csv", "jsonl", "parquet"])

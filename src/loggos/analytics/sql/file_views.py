@@ -82,7 +82,7 @@ class FileViews:
     def commit(self) -> None:
         """Check the files of a statement that has succeeded, and complete its uploads to S3. Raises SqlError."""
         if self._text:
-            self._text.check_grown_files()
+            self._text.check_changed_files()
         self._listing.commit()
 
     def end_statement(self) -> None:

@@ -3,6 +3,7 @@
 One regular expression matches whole chunks of records. It has the keys so far, in their order, and the spellings of each one's
 values. Only the lines that do not match are parsed, to add keys and spellings. Every spelling therefore has a witness in the
 file, and a field has a type only if decoding/shapes.py and json_times.py give that type to any values with its spellings.
+The exception is a fraction with more than 15 digits, which long_fractions.py checks one by one.
 """
 
 from __future__ import annotations
@@ -10,10 +11,12 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator
+from graphlib import CycleError, TopologicalSorter
 from itertools import compress, islice
 from operator import not_
 from typing import Any, Final, NamedTuple
 
+import msgspec
 import pyarrow as pa
 
 from loggos.analytics.sql.language.statements import quote_name
@@ -28,6 +31,7 @@ from loggos.analytics.sql.text_files.chunks import (
     whole_lines,
 )
 from loggos.analytics.sql.text_files.column_uses import Use, Uses
+from loggos.analytics.sql.text_files.long_fractions import are_doubles, selection_of
 from loggos.analytics.sql.text_files.lookalikes import NO_LOOKALIKE_START
 from loggos.base.errors import InputError
 
@@ -62,18 +66,20 @@ _FRACTIONS: Final = (
     _Spelling("number", r"-?(?:0|[1-9]\d{0,8})\.\d{1,6}"),  # far smaller as an automaton than the next
     _Spelling("number", rf"-?(?:0\.0{{0,5}}\d{{1,15}}|[1-9](?:{_UP_TO_15_DIGITS}|(?:\.\d{{1,14}})?[eE][-+]?\d\d?))"),
 )
+_LONG_FRACTION: Final = _Spelling("number", r"-?(?:0|[1-9]\d*)\.\d+(?:[eE][-+]?\d\d?)?")
 _DATE: Final = _Spelling("text", f'"{DATE}"')
 _TIMESTAMP: Final = _Spelling("text", f'"{TIMESTAMP}"')
 _TIMESTAMPTZ: Final = _Spelling("text", f'"{TIMESTAMPTZ}"')
-_MAYBE_TIME: Final = _Spelling("text", rf'"\d{{1,4}}[-/.: ]{_CHARACTERS}"')  # Every reading of json_times.py begins like this.
+# Every reading of json_times.py begins like this, and no IP address does.
+_MAYBE_TIME: Final = _Spelling("text", rf'"\d{{1,4}}(?:[-/:]|[. ](?:\d\d?[-/. ]\d{{4}}|[A-Za-z]|\\u)){_CHARACTERS}"')
 _TEXT: Final = _Spelling("text", f'"{_CHARACTERS}"')
 _WORD: Final = _Spelling("text", f'"(?:{_WITHOUT_DIGITS}|(?:{NO_LOOKALIKE_START}){_CHARACTERS})"')
-_TYPED: Final = (_BOOLEAN, _INTEGER, _LONG_INTEGER, *_FRACTIONS, _DATE, _TIMESTAMP, _TIMESTAMPTZ)
+_TYPED: Final = (_BOOLEAN, _INTEGER, _LONG_INTEGER, *_FRACTIONS, _LONG_FRACTION, _DATE, _TIMESTAMP, _TIMESTAMPTZ)
 # A field has the first type that has all its spellings.
 _TYPES: Final = {
     "BOOLEAN": {_BOOLEAN},
     "BIGINT": {_INTEGER, _LONG_INTEGER},
-    "DOUBLE": {_INTEGER, *_FRACTIONS},
+    "DOUBLE": {_INTEGER, *_FRACTIONS, _LONG_FRACTION},
     "DATE": {_DATE},
     "TIMESTAMP": {_DATE, _TIMESTAMP},
     "TIMESTAMPTZ": {_TIMESTAMPTZ},
@@ -107,7 +113,7 @@ class _Field:
         self._kind = ""
         self._spellings: set[_Spelling] = set()
         self._items: _Field | None = None
-        self._order: list[str] = []  # of the keys within every record
+        self._earlier: dict[str, list[str]] = {}  # for each key, those that some record has just before it
         self.members: dict[str, _Field] = {}  # in the order of their first records, which is that of the columns
 
     def add(self, value: Any, may_read: Callable[[str], bool] = lambda _: True) -> None:
@@ -135,17 +141,17 @@ class _Field:
         return _Field(self._uses, self._depth + 1, is_read=is_read, is_sorted=is_sorted)
 
     def _add_members(self, pairs: tuple[tuple[str, Any], ...], may_read: Callable[[str], bool]) -> None:
-        place = 0
+        previous = None
         for key, value in pairs:
             if key not in self.members:
                 is_name = key.isprintable() and key.lower() not in ("", *map(str.lower, self.members))
                 if not is_name or len(self.members) >= _KEYS_MAX:
                     raise Irregular
                 self.members[key] = self._child(key, is_read=may_read(key))
-                self._order.insert(place, key)
-            if key not in self._order[place:]:  # The key is repeated, or other records have it earlier.
-                raise Irregular
-            place = self._order.index(key) + 1
+                self._earlier[key] = []
+            if previous is not None and previous not in self._earlier[key]:
+                self._earlier[key].append(previous)
+            previous = key
             self.members[key].add(value)
 
     def _add_scalar(self, text: str) -> None:
@@ -156,6 +162,23 @@ class _Field:
             raise Irregular
         self._set_kind(spelling.kind)
         self._spellings.add(spelling)
+
+    def _order(self) -> list[str]:
+        """Return the keys in an order that all parsed records follow. Raises Irregular if they differ, or repeat a key."""
+        try:
+            return list(TopologicalSorter(self._earlier).static_order())
+        except CycleError:
+            raise Irregular from None
+
+    def long_fractions(self) -> Any:
+        """Return a type that decodes the texts of the fields with long fractions and skips all others, or None without any."""
+        if self._items:
+            item = self._items.long_fractions()
+            return item and list[item] | None  # type: ignore[valid-type]
+        members = {key: member.long_fractions() for key, member in self.members.items()}
+        if any(members.values()):
+            return selection_of({key: kind for key, kind in members.items() if kind})
+        return msgspec.Raw if _LONG_FRACTION in self._spellings else None
 
     def width(self) -> int:
         """Return the number of fields at and below this one."""
@@ -172,7 +195,7 @@ class _Field:
             item = f" *(?:{self._items.pattern()}|null) *"
             return rf"\[(?: *|{item}(?:,{item})*)\]"
         if self._kind == "object":
-            members = (f"(?:,? *{_key_pattern(key)} *: *(?:{self.members[key].pattern()}|null) *)?" for key in self._order)
+            members = (f"(?:,? *{_key_pattern(key)} *: *(?:{self.members[key].pattern()}|null) *)?" for key in self._order())
             return rf"\{{ *{''.join(members)}\}}"
         spellings = {_TEXT} if _TEXT in self._spellings else self._spellings
         return "|".join(sorted(each.pattern for each in spellings)) or "null"
@@ -207,6 +230,7 @@ class _Records:
         self._may_read = may_read
         self._record = _Field(uses, 0, is_read=True, is_sorted=False)
         self._lines = r"^(?: *\r?\n)*$"
+        self._long_fractions: Any = None
         self._rounds = 0
 
     def columns(self) -> dict[str, str]:
@@ -215,7 +239,7 @@ class _Records:
 
     def is_usual(self, chunk: bytes) -> bool:
         """Return whether the fields have all the keys and spellings of these lines. Any thread may call this."""
-        return search(chunk, self._lines)
+        return search(chunk, self._lines) and are_doubles(chunk, self._long_fractions)
 
     def add(self, chunk: bytes) -> None:
         """Widen the fields for these lines. Raises Irregular."""
@@ -230,7 +254,10 @@ class _Records:
             is_large = len(wider) > _PATTERN_CHARS_MAX or self._record.width() > _KEYS_MAX
             if wider == self._lines or is_large or self._rounds > _ROUNDS_MAX:
                 raise Irregular
+            self._long_fractions = self._record.long_fractions()  # first, as another thread may use the expression at once
             self._lines = wider
+        if not are_doubles(chunk, self._long_fractions):
+            raise Irregular
 
 
 def _parsed(line: bytes) -> tuple[tuple[str, Any], ...]:

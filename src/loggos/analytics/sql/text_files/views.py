@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from loggos.analytics.sql.text_files.json_records import JsonOrigin
 
 Warn = Callable[[str], None]
-_Sizes = dict[tuple[str, int], int]  # in bytes, by path and inode
+_Versions = dict[str, tuple[int, int, int]]  # by path: the inode, the size and the time of the last write
 
 _CONFINED_COPY_BYTES: Final = 1 << 30  # of temporary files for one statement; the machine may be a node of the cluster
 _FORMATS: Final = ("timestampformat", "dateformat")
@@ -91,7 +91,7 @@ class TextFiles:
         self._scans = Scans()
         self._copies = ExitStack()
         self._copied_bytes = 0
-        self._proofs: list[tuple[_Sizes, Callable[[], bool]]] = []  # of JSON files, with a function that repeats each
+        self._proofs: list[tuple[_Versions, Callable[[], bool]]] = []  # of JSON files, with a function that repeats each
         self._cancelled = cancelled
 
     def close(self) -> None:
@@ -346,22 +346,22 @@ class TextFiles:
         def prove() -> dict[str, str]:
             return regular_columns(map(self._pieces, paths), may_read, uses)
 
-        sizes = _local_sizes(paths)
+        versions = _local_versions(paths)
         types = prove()
         if not types:
             return None
-        self._proofs.append((sizes, lambda: types.items() <= prove().items()))
+        self._proofs.append((versions, lambda: types.items() <= prove().items()))
         reading = {"format": "newline_delimited", "records": "true", "columns": types, "hive_partitioning": False}
         return call_sql("read_json", paths, reading), {name: quote_name(name) for name in types}
 
-    def check_grown_files(self) -> None:
-        """Raise SqlError if a JSON file has grown since its types were proven, by records that DuckDB may have rounded."""
-        for sizes, still_holds in self._proofs:
-            current = _local_sizes(path for path, _ in sizes)
-            grown = [path for (path, inode), size in sizes.items() if current.get((path, inode), size) != size]
-            if grown and not still_holds():
-                raise SqlError(f"{grown[0]} changed while it was read: run the query again")
-            sizes.update(current)
+    def check_changed_files(self) -> None:
+        """Raise SqlError if a JSON file has changed since its types were proven, to records that DuckDB may have rounded."""
+        for versions, still_holds in self._proofs:
+            current = _local_versions(versions)
+            changed = [path for path, version in current.items() if version != versions[path]]
+            if changed and (len(current) < len(versions) or not still_holds()):
+                raise SqlError(f"{changed[0]} changed while it was read: run the query again")
+            versions.update(current)
 
     def _json_origin(self, context: Context, call: Call, paths: list[str], uses: Uses) -> JsonOrigin:
         from loggos.analytics.sql.text_files.json_records import JsonOrigin  # A query on regular files starts sooner without it.
@@ -453,13 +453,13 @@ class TextFiles:
         return self._listing.add_copy(path, f"/dev/fd/{copy.fileno()}")
 
 
-def _local_sizes(paths: Iterable[str]) -> _Sizes:
-    sizes = {}
+def _local_versions(paths: Iterable[str]) -> _Versions:
+    versions = {}
     for path in paths:
         with suppress(OSError):  # It is a URL, or has been deleted.
             status = os.stat(path)
-            sizes[path, status.st_ino] = status.st_size
-    return sizes
+            versions[path] = (status.st_ino, status.st_size, status.st_mtime_ns)
+    return versions
 
 
 def _delimiter(options: Mapping[str, Any]) -> str:
