@@ -29,7 +29,7 @@ EXTRAS: Final = {
     "streams": ("confluent_kafka", "re2"),
     "plan": ("numpy", "scipy", "pandas"),
     "jobs": ("pyarrow", "numpy"),
-    "sql": ("duckdb", "pyarrow", "pyiceberg", "confluent_kafka", "numpy"),
+    "sql": ("duckdb", "pyarrow", "pyiceberg", "confluent_kafka", "numpy", "re2"),
     "formats": ("confluent_kafka", "fastavro", "google", "grpc_tools"),
     "dask": ("dask", "distributed", "pandas", "pyarrow"),
     "balance": ("aiohttp", "yarl", "httpx"),

@@ -10,7 +10,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from importlib import import_module
@@ -30,7 +30,7 @@ from loggos.client.resolver.target import CLUSTER_VARIABLE
 if TYPE_CHECKING:
     from loggos.analytics.decoding.formats import RegistrySettings
     from loggos.analytics.decoding.schema_store import SchemaOptions
-    from loggos.analytics.sql.session import SqlSession
+    from loggos.analytics.sql.database import Database
     from loggos.analytics.sql.sources import Sources
 
 _TEXT_FILE: Final = re.compile(r"[._](?:csv|tsv|json|ndjson)", re.IGNORECASE)
@@ -71,8 +71,12 @@ def sql(
     if text is None and output is not None:
         raise ConfigError("--output needs a query: give it as an argument, or with --file")
 
-    sources = _sources(brokers, schema_options(schema, registry) if schema or registry is not None else None)
-    session = _open_session(text or "", sources, since, allow_misfits, _registry_settings(registry))
+    with _starting_database(text or "") as opening:
+        from loggos.analytics.sql.session import SqlSession
+
+        sources = _sources(brokers, schema_options(schema, registry) if schema or registry is not None else None)
+        settings = _registry_settings(registry)
+    session = SqlSession(sources, since, warn, allow_misfits=allow_misfits, registry=settings, database=opening.result())
     with session, interruptible(session.interrupt) as settle:
         if text is None:
             from loggos.cli.sql_prompt import Prompt
@@ -82,19 +86,17 @@ def sql(
             run_and_print(session, text, parameters, destination)
 
 
-def _open_session(
-    text: str, sources: Sources, since: str | None, allow_misfits: bool, registry: RegistrySettings | None
-) -> SqlSession:
-    """Return a new session. While DuckDB starts, without Python's lock, import the readers that `text` seems to need."""
-    from loggos.analytics.sql.session import SqlSession
+@contextmanager
+def _starting_database(text: str) -> Iterator[Future[Database]]:
+    """Start DuckDB, which needs no Python lock, during the block and the import of the readers that `text` seems to need."""
+    from loggos.analytics.sql.database import open_database
 
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # NumPy would start a spinning thread on each core, which no query uses.
     with ThreadPoolExecutor(1) as thread:
-        opening = thread.submit(SqlSession, sources, since, warn, allow_misfits=allow_misfits, registry=registry)
+        yield thread.submit(open_database)
         if _TEXT_FILE.search(text):
             import_module("loggos.analytics.sql.text_files.views")
     gc.freeze()  # spares the garbage collections at exit the imported objects
-    return opening.result()
 
 
 def _registry_settings(urls: str | None) -> RegistrySettings | None:

@@ -4,6 +4,7 @@ Start with session.py. For each statement it finds the names such as `topics.ord
 run it. sandbox.py does this in a child process, for the console. The session uses these stages, each of which imports only those
 above it:
 
+    database.py     starts DuckDB
     language/       splits statements, and finds what they name and use
     sources.py      the clients through which data is read
     file_access/    finds and opens files
@@ -24,4 +25,4 @@ from loggos.client.errors import SqlError
 
 def require_extra() -> None:
     """Raise SqlError unless the libraries that queries need are installed. This imports none of them."""
-    extras.require_extra("SQL", "sql", "duckdb", "pyarrow", "numpy", "confluent_kafka", error=SqlError)
+    extras.require_extra("SQL", "sql", "duckdb", "pyarrow", "numpy", "confluent_kafka", "re2", error=SqlError)

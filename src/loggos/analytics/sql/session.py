@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import re
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import duckdb
 
+from loggos.analytics.sql.database import Database, open_database
 from loggos.analytics.sql.file_views import FileViews
 from loggos.analytics.sql.language.digits import MACROS
 from loggos.analytics.sql.language.messages import explain, is_unknown_column, unknown_table
@@ -55,10 +55,6 @@ Parameters = Sequence[Any] | Mapping[str, Any] | None
 Since = str | datetime | timedelta | None
 
 _logger = logging.getLogger("loggos.client")
-_CONFIG: Final = {
-    "autoinstall_known_extensions": False,
-    "python_enable_replacements": False,  # or a table's name could mean a local variable of this module
-}
 # Rule S13. The order matters: the directories cannot be set without external access, and nothing can after the lock.
 _CONFINEMENT: Final = """
     SET autoload_known_extensions = false;
@@ -68,7 +64,6 @@ _CONFINEMENT: Final = """
     SET disabled_filesystems = 'LocalFileSystem';
     SET lock_configuration = true;
 """
-_CONFINED_THREADS: Final = 2  # The machine may be a node of the cluster.
 _READING: Final = ("SELECT", "EXPLAIN", "MULTI")  # DuckDB's statement types; a PIVOT is the last
 _WITHOUT_RESULT: Final = ("CREATE", "DROP", "ALTER", "SET")  # DuckDB returns only a heading or a count
 # DuckDB takes 12:00 for 12 hours, 20260131 for as many seconds, and 1M for a minute.
@@ -92,6 +87,7 @@ class SqlSession:
         confined_to_bytes: int | None = None,
         allow_misfits: bool = False,
         registry: RegistrySettings | None = None,
+        database: Database | None = None,  # if it has been started already
     ) -> None:
         self.allow_misfits = allow_misfits
         self.since = since
@@ -111,23 +107,12 @@ class SqlSession:
         self._has_functions = False
         self._resources = ExitStack()
         self._resources.callback(sources.close)
-        self._database = self._open_database(confined_to_bytes)
-
-    def _open_database(self, memory_bytes: int | None) -> Any:
-        config: dict[str, Any] = dict(_CONFIG)
-        if memory_bytes is None:  # By default DuckDB spills into the working directory.
-            config["temp_directory"] = self._resources.enter_context(tempfile.TemporaryDirectory(prefix="loggos-sql-"))
-        else:
-            config |= {"temp_directory": "", "memory_limit": f"{memory_bytes}B", "threads": _CONFINED_THREADS}
-        database: Any = self._resources.enter_context(duckdb.connect(config=config))
-        database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false")
-        # Preparing a statement tries it with columns that may not fit, which must not end the user's transaction.
-        database.execute("SET default_transaction_invalidation_policy = 'SYNTACTIC_ERRORS_DO_NOT_INVALIDATE'")
-        self._file_views = FileViews(database, self._sources, self._note, is_confined=self._is_confined)
-        database.execute(MACROS)
+        self._database, resources = database or open_database(confined_to_bytes)
+        self._resources.push(resources)
+        self._file_views = FileViews(self._database, sources, self._note, is_confined=self._is_confined)
+        self._database.execute(MACROS)
         if self._is_confined:
-            database.execute(_CONFINEMENT)
-        return database
+            self._database.execute(_CONFINEMENT)
 
     def _create_functions(self) -> None:
         """Register the SQL functions of the views of records, unless that has been done. DuckDB imports NumPy for them."""

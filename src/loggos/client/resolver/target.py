@@ -115,13 +115,13 @@ def current_context() -> Target | None:
 
 
 def _own_node() -> Target | None:
-    from loggos.client.resolver.listeners import serves_zookeeper
-
     is_named = bool(os.environ.get(DIRECTORY_VARIABLE))
     try:
         directory = own_node_directory()
         if directory is None:
             return None
+        from loggos.client.resolver.listeners import serves_zookeeper  # It imports `ssl`, which most local commands do not need.
+
         target = node_target(directory)
         # What is meant for a `loggos up` beside the node must not reach the node's cluster, with an administrator's rights.
         if is_named or target.hosts == DEFAULT_CLUSTER or not serves_zookeeper(DEFAULT_CLUSTER):

@@ -4,7 +4,8 @@ copy_from.py      makes a reference of a COPY that would guess, and checks its h
 usage.py          finds which columns and how many rows the statement needs
 column_uses.py    finds what it does with each column
 views.py          defines a view for each reference that ../file_views.py finds
-csv_rows.py       splits CSV into text cells, with the reader of jobs
+csv_files.py      reads the headers and layouts of CSV files, with the reader of jobs
+csv_rows.py       splits CSV into text cells
 cell_types.py     chooses a column's type from all of its cells
 lookalikes.py     recognises texts that resemble numbers or dates
 chunks.py         matches regular expressions against a whole file, on all cores

@@ -1,22 +1,20 @@
 """Matches regular expressions against a whole file on all cores, for the proofs that a CSV or JSON file is regular.
 
-A *chunk* is a few megabytes of whole lines. Arrow's RE2 reads it in place, without Python's lock. Nothing here calls `pa.array`,
-which imports pandas if that is installed, and so takes longer than the proof of 100 MB.
+A *chunk* is a few megabytes of whole lines. RE2 reads it in place, without Python's lock.
 """
 
 from __future__ import annotations
 
-from array import array
+import os
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from itertools import accumulate, islice
-from typing import Final
+from itertools import islice
+from typing import Any, Final
 
-import pyarrow as pa
-from pyarrow._compute import MatchSubstringOptions, call_function  # as in pyarrow.compute, which takes 50 ms to import
+import re2
 
-CHUNK_BYTES: Final = 2 << 20  # Arrow compiles an expression for each call, and RE2 builds its automaton again.
+CHUNK_BYTES: Final = 2 << 20
 LINE_BYTES_MAX: Final = 512 << 10  # A line of twice this length is still below DuckDB's limits.
 _THREADS_MAX: Final = 8  # One thread reads the file, and cannot supply more.
 
@@ -31,17 +29,26 @@ class Irregular(Exception):
     """The proof fails, so the file needs the careful reader, which also reports any error in it."""
 
 
-def search_each(texts: Sequence[bytes], pattern: str, *, is_unicode: bool = False) -> list[bool]:
-    """Return for each text whether the pattern occurs in it. Unless it `is_unicode`, the pattern stands for bytes."""
-    offsets = pa.py_buffer(array("i", [0, *accumulate(map(len, texts))]))
-    data = pa.py_buffer(b"".join(texts))  # A single text is not copied.
-    searched = pa.Array.from_buffers(pa.string() if is_unicode else pa.binary(), len(texts), [None, offsets, data])
-    return list(call_function("match_substring_regex", [searched], MatchSubstringOptions(pattern)).to_pylist())
+def _compiled(pattern: str, is_unicode: bool) -> Any:
+    """Return an expression from RE2's cache. Raises Irregular if it is too large, as with hundreds of columns."""
+    options = re2.Options()
+    options.encoding = re2.Options.Encoding.UTF8 if is_unicode else re2.Options.Encoding.LATIN1
+    options.log_errors = False
+    options.never_capture = True
+    try:
+        return re2.compile(pattern.encode(), options)
+    except re2.error:
+        raise Irregular from None
+
+
+def search_each(texts: Iterable[bytes], pattern: str, *, is_unicode: bool = False) -> Iterator[bool]:
+    """Yield for each text whether the pattern occurs in it. Unless it `is_unicode`, the pattern stands for bytes."""
+    return (found is not None for found in map(_compiled(pattern, is_unicode).search, texts))
 
 
 def search(text: bytes, pattern: str) -> bool:
     """Return whether the pattern occurs in a text."""
-    return search_each([text], pattern)[0]
+    return _compiled(pattern, False).search(text) is not None
 
 
 def whole_lines(pieces: Iterator[bytes], line_end: bytes) -> Iterator[bytes]:
@@ -76,7 +83,7 @@ def unusual(chunks: Iterator[bytes], is_usual: Callable[[bytes], bool]) -> Itera
     whatever the caller learns from an earlier chunk.
     """
     yield from islice(chunks, 1)
-    threads = min(pa.cpu_count(), _THREADS_MAX)
+    threads = min(os.process_cpu_count() or 1, _THREADS_MAX)
     pending: deque[tuple[bytes, Future[bool]]] = deque()
     with ThreadPoolExecutor(threads) as pool:
         while True:

@@ -13,8 +13,6 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
-import pyarrow as pa
-
 from loggos.analytics.sql.text_files.chunks import (
     DATE,
     TIMESTAMP,
@@ -25,7 +23,7 @@ from loggos.analytics.sql.text_files.chunks import (
     unusual,
     whole_lines,
 )
-from loggos.analytics.sql.text_files.csv_rows import BLOCK_BYTES, HEAD_LINES, Layout, has_word
+from loggos.analytics.sql.text_files.csv_files import BLOCK_BYTES, HEAD_LINES, Layout, has_word
 from loggos.analytics.sql.text_files.lookalikes import LOOKALIKE, NO_VALUE
 from loggos.base.errors import InputError
 from loggos.base.tabular.delimited import CsvReader, Dialect, Row
@@ -87,7 +85,7 @@ def regular_types(pieces: Iterator[bytes], layout: Layout, unused: Collection[st
         if not rows.is_regular(first + b"\n"):
             return None
         rows.add(whole_lines(chain([rest if layout.has_header else head], pieces), rows.line_end))
-    except (Irregular, UnicodeDecodeError, pa.ArrowInvalid):  # The last is for too many columns in one expression.
+    except Irregular, UnicodeDecodeError:
         return None
     except InputError:  # The reader of jobs reports it, with the right line.
         return None

@@ -17,7 +17,6 @@ from operator import not_
 from typing import Any, Final, NamedTuple
 
 import msgspec
-import pyarrow as pa
 
 from loggos.analytics.sql.language.statements import quote_name
 from loggos.analytics.sql.text_files.chunks import (
@@ -98,7 +97,7 @@ def regular_columns(files: Iterable[Iterator[bytes]], may_read: Callable[[str], 
             for chunk in unusual(whole_lines(pieces, b"\n"), records.is_usual):
                 records.add(chunk)
         return records.columns()
-    except (Irregular, InputError, pa.ArrowInvalid):  # The last is for an expression that is too large.
+    except Irregular, InputError:
         return {}
 
 

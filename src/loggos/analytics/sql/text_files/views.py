@@ -30,7 +30,7 @@ from loggos.analytics.sql.records.scans import Scans
 from loggos.analytics.sql.text_files.cell_types import CellTypes, Doubt, Spelling
 from loggos.analytics.sql.text_files.chunks import CHUNK_BYTES
 from loggos.analytics.sql.text_files.column_uses import Use, Uses
-from loggos.analytics.sql.text_files.csv_rows import BLOCK_BYTES, CsvRows, check_rows, detect_delimiter, read_text
+from loggos.analytics.sql.text_files.csv_files import BLOCK_BYTES, CsvFiles, check_rows, detect_delimiter, read_text
 from loggos.analytics.sql.text_files.regular_csv import regular_types
 from loggos.analytics.sql.text_files.regular_json import regular_columns
 from loggos.analytics.sql.text_files.usage import Usage
@@ -152,7 +152,7 @@ class TextFiles:
         recorded = recorded_layouts(readable, self._listing.open)
         reading = _csv_options(options)
         if _suits_shared_reader(options) and readable == paths:
-            scan = CsvRows(paths, read, reading, recorded, partitions_of(paths, options), self._warn)
+            scan = CsvFiles(paths, read, reading, recorded, partitions_of(paths, options), self._warn)
             rows = self._shared_cells(view, scan, options)
             delimiters = {path: layout.delimiter if len(layout.names) > 1 else "" for path, layout in scan.layouts.items()}
         else:
@@ -223,7 +223,7 @@ class TextFiles:
     def _csv_columns(
         self,
         call: Call,
-        scan: CsvRows | None,
+        scan: CsvFiles | None,
         rows: str,
         proven: dict[str, str],
         delimiters: Mapping[str, str],
@@ -250,7 +250,7 @@ class TextFiles:
         columns = {name: f"{quote_name(name)}::{wanted.get(name) or kind}" for name, kind in types.items()}
         return columns | {name: column(cells, name, wanted[name]) for name in typed}
 
-    def _stated_partitions(self, scan: CsvRows | None, options: dict[str, Any]) -> dict[str, str]:
+    def _stated_partitions(self, scan: CsvFiles | None, options: dict[str, Any]) -> dict[str, str]:
         """Return the types that a call states for partition columns. The others get theirs from their cells."""
         stated = {name.lower(): str(self._database.sqltype(kind)) for name, kind in options.get("hive_types", {}).items()}
         if scan and not options.get("hive_types_autocast", True):
@@ -258,7 +258,7 @@ class TextFiles:
         return stated
 
     def _regular_cells(
-        self, scan: CsvRows, paths: list[str], options: dict[str, Any], unused: Collection[str]
+        self, scan: CsvFiles, paths: list[str], options: dict[str, Any], unused: Collection[str]
     ) -> tuple[str, dict[str, str]] | None:
         """Return a call of DuckDB's reader and the types that are proven, if the files are regular and have one layout."""
         layout, *others = {scan.layouts.get(path) for path in paths}
@@ -281,9 +281,11 @@ class TextFiles:
         reading = {**dialect, "columns": columns, "auto_detect": False}
         return _call_sql("read_csv", paths, reading), proven
 
-    def _shared_cells(self, view: TableName, scan: CsvRows, options: dict[str, Any], rows_min: int | None = None) -> str:
+    def _shared_cells(self, view: TableName, scan: CsvFiles, options: dict[str, Any], rows_min: int | None = None) -> str:
+        from loggos.analytics.sql.text_files.csv_rows import batches_of, schema_of  # A regular file needs no Arrow.
+
         source = f"{view.schema}_{'preview' if rows_min else 'cells'}"
-        self._database.register(source, self._scans.table(scan.schema, partial(scan.batches, rows_min)))
+        self._database.register(source, self._scans.table(schema_of(scan), partial(batches_of, scan, rows_min)))
         nulls = options.get("nullstr", "")
         listed = ", ".join(map(literal, nulls if isinstance(nulls, list) else [nulls]))
         cells = [f"if({name} IN ({listed}), NULL, {name}) AS {name}" for name in map(quote_name, self._types(source))]
