@@ -153,7 +153,7 @@ class TextFiles:
         reading = _csv_options(options)
         if _suits_shared_reader(options) and readable == paths:
             scan = CsvFiles(paths, read, reading, recorded, partitions_of(paths, options), self._warn)
-            rows = self._shared_cells(view, scan, options)
+            rows = ""  # until it is known whether the files are regular
             delimiters = {path: layout.delimiter if len(layout.names) > 1 else "" for path, layout in scan.layouts.items()}
         else:
             other = min(options.keys() - _SHARED_OPTIONS, default="these arguments")
@@ -173,13 +173,15 @@ class TextFiles:
             with suppress(SqlError):  # Later rows may settle what the first ones leave unclear.
                 return first, self._csv_columns(call, scan, first, {}, delimiters, partial(self._column_of_preview, uses))
         proven: dict[str, str] = {}
-        names = self._types(rows).keys()
+        names = set(scan.names if scan else self._types(rows)) - {FILE}
         unused = {name for name in names if not usage.may_read(view, name)}
         regular = self._regular_cells(scan, paths, options, unused) if scan else None
         if scan and regular:
             rows, proven = regular
             if unused and names - unused - proven.keys():  # An unused column may show the decimal mark of the others.
                 rows, proven = self._regular_cells(scan, paths, options, ()) or regular
+        elif scan:
+            rows = self._shared_cells(view, scan, options)
         if names - proven.keys() <= unused:
             proven = dict.fromkeys(unused, "VARCHAR") | proven
         columns = self._csv_columns(call, scan, rows, proven, delimiters, partial(self._column, uses, usage.allows_misfits))
