@@ -28,6 +28,7 @@ GUARDED_ELSEWHERE = {  # by module, or by module and function
     "loggos.analytics.decoding.formats.registry": "`Registry.reader` calls them under `needing_extra`",
     "loggos.analytics.decoding.formats.schema_files:_protobuf": "`read_schema_file` calls it under `needing_extra`",
     "loggos.analytics.sql.cluster_data.system": "only a query calls it",
+    "loggos.analytics.sql.records.scans": "only a query calls it",
     "loggos.analytics.sql.threads": "its caller has called `_sql_sources`",
     "loggos.client.cluster:Cluster.sql": "it calls `_sql_sources` first",
     "loggos.jobs.inputs.formats:_parquet": "it calls `arrow` first",

@@ -13,8 +13,7 @@ import os
 import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cache
-from typing import IO, Final
+from typing import IO, Final, NamedTuple
 
 import duckdb
 
@@ -42,8 +41,17 @@ def representatives(listing: Listing, paths: Sequence[str], cancelled: threading
             fingerprints = list(pool.map(reader.of, paths))
     else:
         fingerprints = list(map(reader.of, paths))
+    # Arrow schemas also differ in what does not matter, such as pandas' index. Arrow, which is slow to import, then parses them.
+    encoded = {each.arrow_schema for each in fingerprints}
+    units = {each: tuple(units_in(each).items()) if len(encoded) > 1 else () for each in encoded}
     first_paths: dict[object, str] = {}
-    return {path: first_paths.setdefault(fingerprint, path) for path, fingerprint in zip(paths, fingerprints, strict=True)}
+    pairs = zip(paths, fingerprints, strict=True)
+    return {path: first_paths.setdefault((each.columns, units[each.arrow_schema]), path) for path, each in pairs}
+
+
+class _Fingerprint(NamedTuple):
+    columns: object
+    arrow_schema: bytes = b""
 
 
 class _Fingerprints:
@@ -53,21 +61,20 @@ class _Fingerprints:
         self._listing = listing
         self._cancelled = cancelled
         self._last_schema = b""
-        self._units = cache(lambda encoded: tuple(units_in(encoded).items()))
 
-    def of(self, path: str) -> object:
+    def of(self, path: str) -> _Fingerprint:
         """Return a value that is equal only for files with equal schemas."""
         if self._cancelled.is_set():
             raise duckdb.InterruptException
         if not self._listing.is_listed_file(path):
-            return path
+            return _Fingerprint(path)
         try:
             with self._listing.open(path) as file:
                 footer = _read_footer(file, _REMOTE_TAIL_BYTES if "://" in path else _LOCAL_TAIL_BYTES)
             # DuckDB takes the types of geometries from the key "geo".
-            return self._schema(footer), self._units(_value_of(footer, b"ARROW:schema")), _value_of(footer, b"geo")
+            return _Fingerprint((self._schema(footer), _value_of(footer, b"geo")), _value_of(footer, b"ARROW:schema"))
         except (OSError, ValueError, IndexError, RecursionError):  # DuckDB reports what is wrong with the file.
-            return path
+            return _Fingerprint(path)
 
     def _schema(self, footer: bytes) -> bytes:
         """Return the footer up to the end of its schema."""

@@ -1,6 +1,6 @@
 """Matches regular expressions against a whole file on all cores, for the proofs that a CSV or JSON file is regular.
 
-A *chunk* is a few megabytes of whole lines. RE2 reads it in place, without Python's lock.
+A *chunk* is about CHUNK_BYTES of whole lines. RE2 reads it in place, without Python's lock.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import re2
 
-CHUNK_BYTES: Final = 2 << 20
+CHUNK_BYTES: Final = 512 << 10  # It stays in a core's cache for all expressions.
 LINE_BYTES_MAX: Final = 512 << 10  # A line of twice this length is still below DuckDB's limits.
 _THREADS_MAX: Final = 8  # One thread reads the file, and cannot supply more.
 
