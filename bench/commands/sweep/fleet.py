@@ -48,6 +48,8 @@ SUBJECTS: Final = (
             command("fleet logs $PRINTER --grep item"),
         ),
     ),
+    # Before the applications, whose batch jobs would share the first page with these.
+    Subject("workloads", 30, _add_workloads, (command("fleet ls"), page("/tasks"))),
     Subject("applications", 2, _add_applications, (command("fleet apps"), page("/applications"))),
     Subject("releases", 2, _add_releases, (command("fleet releases released", Expect.TOTAL),)),
     Subject(
@@ -63,5 +65,4 @@ SUBJECTS: Final = (
             command("secret ls --app vault"),
         ),
     ),
-    Subject("workloads", 30, _add_workloads, (command("fleet ls"), page("/tasks"))),
 )
