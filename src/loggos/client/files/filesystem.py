@@ -302,7 +302,8 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         plan = [Planned(source, target) for source, target in zip(sources, targets, strict=False)]
         callback = options.pop("callback", DEFAULT_CALLBACK)
         skips_missing = recursive if on_error is None else on_error != "raise"  # fsspec's rule
-        run_transfers(copies(self, plan, **options), len(plan), callback, ignored=(FileNotFoundError,) if skips_missing else ())
+        ignored = (FileNotFoundError,) if skips_missing else ()
+        run_transfers(copies(self, plan, **options), len(plan), callback, ignored=ignored)
 
     def get(
         self,
