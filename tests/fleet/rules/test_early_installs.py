@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from loggos.fleet.agent.launch import priority_of
 from loggos.fleet.fleet_file.reader import parse_fleet_file
 from loggos.fleet.rules.early_installs import early_installs
-from loggos.fleet.specs.workloads import Code
+from loggos.fleet.specs.workloads import Code, LabelConstraint
 from loggos.fleet.state.applications import ChangeSecrets, Deploy
 from loggos.fleet.state.commands import Apply
 from tests.fleet.machine.world import World
@@ -53,3 +53,12 @@ def test_there_is_none_without_a_wait_or_without_requirements(world, tmp_path, s
 def test_a_later_release_has_none(world, tmp_path):
     assert installs(world, tmp_path)
     assert not installs(world, tmp_path, Code("c" * 64, "d" * 64))
+
+
+def test_one_that_no_node_takes_is_stopped_when_its_release_ends(world, tmp_path):
+    (task,) = installs(world, tmp_path)
+    world.apply(replace(task, constraints=(LabelConstraint("zone", "=", ("typo",)),)), ticks=3)
+    assert world.open(task.name)
+    installs(world, tmp_path, Code("c" * 64, "d" * 64))
+    world.run(3)
+    assert not world.open(task.name) and world.workload(task.name).idle_ms

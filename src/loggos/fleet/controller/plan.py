@@ -20,6 +20,7 @@ from loggos.fleet.controller.step import RECHECK_MS, Step
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.managed.registry import built_in
 from loggos.fleet.rules.dependencies import leaving_users
+from loggos.fleet.rules.early_installs import is_early_install, outlives_release
 from loggos.fleet.specs.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
 from loggos.fleet.specs.workloads import Kind
 from loggos.fleet.state.applications import scope_of
@@ -93,7 +94,9 @@ class FleetPlanner(ServicePlanner, RunPlanner):
         if keys[machine.nodes] or keys[machine.standings] or has_proxy_changed:
             revisions += machine.revisions_following_proxy.of(True)
         used = {name for task in tasks if task.state is TaskState.ENDED for name in machine.spec_of(task).uses}
-        return parents | used | {task.workload for task in tasks} | {name for name, _ in revisions}
+        rows = (row for application in keys[machine.applications] for row in machine.workloads_of(application))
+        installs = {row.name for row in rows if is_early_install(machine.spec_of(row))}
+        return parents | used | installs | {task.workload for task in tasks} | {name for name, _ in revisions}
 
     def plan_workload(self, step: Step) -> None:
         """Decide the next step for one workload."""
@@ -113,6 +116,8 @@ class FleetPlanner(ServicePlanner, RunPlanner):
                 step.end(task, f"{workload.name} was stopped")
         elif parent and not workload.idle_ms and not self.machine.active_runs_of(parent):
             step.change_workload(Halt(workload.name, workload.term, f"its parent {parent} has ended"))
+        elif not workload.idle_ms and outlives_release(self.machine, step.spec):
+            step.change_workload(Halt(workload.name, workload.term, "its release has ended"))
         elif step.spec.kind is Kind.SERVICE and self.machine.is_paused(step.spec):
             for task in step.tasks:
                 step.end(task, "this cluster has yielded to another one")

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from loggos.fleet.managed.registry import is_database
 from loggos.fleet.rules.releases import specs_of
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec, scoped
+from loggos.fleet.state.applications import ReleaseState
 
 if TYPE_CHECKING:
     from loggos.fleet.state.applications import AppRelease
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 LOCK_DIGITS: Final = 6  # of the lock's digest in a task's name
 CPU_MILLI: Final = 10
 MEMORY_MIB: Final = 64  # An installation runs outside its task's limits.
+_COMMAND: Final = ("/bin/sh", "-c", ":")
 _NAME: Final = re.compile(rf"[^.]+\.install-[0-9a-f]{{{LOCK_DIGITS}}}")
 
 
@@ -41,7 +43,15 @@ def early_installs(tables: FleetTables, release: AppRelease) -> list[WorkloadSpe
 
 def is_early_install(spec: WorkloadSpec) -> bool:
     """Return whether a specification is that of such a task."""
-    return spec.is_temporary and _NAME.fullmatch(spec.name) is not None
+    return spec.is_temporary and spec.command == _COMMAND and _NAME.fullmatch(spec.name) is not None
+
+
+def outlives_release(tables: FleetTables, spec: WorkloadSpec) -> bool:
+    """Return whether a specification is that of such a task whose release has ended. It could wait for a node for ever."""
+    if not is_early_install(spec):
+        return False
+    release = tables.releases.get((spec.application, 1))
+    return release is None or release.state >= ReleaseState.DONE
 
 
 def _install_task(spec: WorkloadSpec, lock: str) -> WorkloadSpec:
@@ -49,7 +59,7 @@ def _install_task(spec: WorkloadSpec, lock: str) -> WorkloadSpec:
     return WorkloadSpec(
         scoped(spec.application, f"install-{lock[:LOCK_DIGITS]}"),
         Kind.TASK,
-        ("/bin/sh", "-c", ":"),
+        _COMMAND,
         replace(spec.resources, cpu_milli=CPU_MILLI, memory_mib=MEMORY_MIB, gpus=0),
         replace(spec.timing, run_ms=0, stop_ms=0, drain_ms=0, healthy_ms=0),
         count=1,

@@ -82,7 +82,7 @@ class EndRun(Command, frozen=True, tag=37):
 
 
 class Halt(Command, frozen=True, tag=38):
-    """Stops a workload whose parent has ended, or removes a temporary one."""
+    """Stops a workload whose parent or release has ended, or removes a temporary one."""
 
     name: str
     term: int
