@@ -202,6 +202,12 @@ def test_a_pipe_yields_each_line_on_arrival_and_all_before_a_fault(fault: bytes)
     assert "line 5 has" in str(lines.failure)
 
 
+def test_carriage_returns_do_not_shift_the_line_that_an_error_names() -> None:
+    lines = InputLines(io.BufferedReader(Pipe(b"one\r\n", b"two\r", b"\nthree\r\xff")))
+    assert list(chain.from_iterable(lines)) == [b"one\r", b"two\r"]
+    assert "line 3 has" in str(lines.failure)
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 def test_lines_that_span_blocks_arrive_whole(encoding: str) -> None:
     texts = ["é" * 70_001, "", "x" * 65_535, "y" * 65_536, "東" * 50_000]

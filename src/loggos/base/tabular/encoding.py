@@ -51,7 +51,8 @@ def decode(
     head = next(blocks, b"")
     encoding, mark_bytes = encoding_of(head, named)
     decoder = codecs.getincrementaldecoder(encoding)()
-    line = 1
+    line_feeds = 0
+    carriage_returns = 0  # which end the lines of a file that has no line feed
     for block in chain([head[mark_bytes:]], blocks, [None]):
         fault = ""
         try:
@@ -65,10 +66,13 @@ def decode(
         if not named and "\0" in text:
             text = text.partition("\0")[0]
             fault = "a zero byte, as in binary data or in UTF-16 without a byte-order mark"
-        line += text.count("\n") or text.count("\r")
+        line_feeds += text.count("\n")
+        if not line_feeds:
+            carriage_returns += text.count("\r")
         if fault and up_to_fault:
             yield text
         if fault:
+            line = 1 + (line_feeds or carriage_returns)
             cause = f"not text in {encoding.upper()} (line {line} has {fault})"
             failure = EncodingError(f"{source} is {cause}: {advice}")
             failure.cause = cause
