@@ -100,6 +100,33 @@ def test_a_closed_standard_input_is_empty(at: tuple[str, str]) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (0, b"/closed\n", b"")
 
 
+def test_a_pause_does_not_end_a_standard_input_that_is_non_blocking(cluster: Cluster, at: tuple[str, str]) -> None:
+    reader, writer = os.pipe()
+    os.set_blocking(reader, False)
+    os.write(writer, b"one\ntw")
+    command = [*LOGGOS, "topic", "send", "paused", "--key", "k", *at]
+    with cluster.connect() as connected, subprocess.Popen(command, stdin=reader, env=environment()) as process:
+        topic = connected.topic("paused", bytes)
+        with open(reader, "rb"), open(writer, "wb") as pipe:
+            next(topic.read("paused", timeout=DEADLINE_S))
+            pipe.write(b"o\n")
+            pipe.close()
+            assert process.wait(DEADLINE_S) == 0
+        assert [record.value for record in topic.read(timeout=0)] == [b"one", b"two"]
+
+
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_output_to_a_closed_pipe_fails_silently(at: tuple[str, str], unbuffered: str) -> None:
+    loggos("topic", "send", "unread", *at, stdin=b"one\n")
+    reader, writer = os.pipe()
+    os.close(reader)
+    command = [*LOGGOS, "topic", "tail", "unread", "--from", "earliest", *at]
+    with open(writer, "wb") as pipe:
+        variables = environment(PYTHONUNBUFFERED=unbuffered)
+        done = subprocess.run(command, stdout=pipe, stderr=subprocess.PIPE, env=variables, timeout=DEADLINE_S, check=False)
+    assert (done.returncode, done.stderr) == (1, b"")
+
+
 def test_the_prompt_of_topic_rm_is_not_output(at: tuple[str, str]) -> None:
     assert b"This deletes topic" in loggos("topic", "rm", "kept", *at, stdin=b"n\n", code=1).stderr
 

@@ -12,6 +12,7 @@ import io
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from difflib import get_close_matches
 from importlib import import_module
 from textwrap import TextWrapper
@@ -188,6 +189,8 @@ def prepare_streams() -> None:
     """Make the standard streams safe to use: a closed input is empty, a closed output discards, and unencodable text is "?"."""
     if sys.stdin is None:
         sys.stdin = open(os.devnull)  # noqa: SIM115 (lives as long as the process)
+    with suppress(OSError):  # Python would take a pause in a non-blocking input for its end.
+        os.set_blocking(sys.stdin.fileno(), True)
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, "w"))  # noqa: SIM115 (lives as long as the process)
@@ -214,10 +217,11 @@ def _run(tools: Sequence[Command]) -> None:
     use_terminal_style(app)
     if not words:
         app.rich_markup_mode = None  # or Typer would assume that Rich has printed the help
+    stdout = sys.stdout  # After a broken pipe, Typer replaces it with a wrapper that hides the error until the exit.
     try:
         app(prog_name="loggos")
     finally:
-        sys.stdout.flush()  # here a failure can still be reported
+        stdout.flush()  # here a failure can still be reported
 
 
 def main(tools: Sequence[Command] = ()) -> None:
