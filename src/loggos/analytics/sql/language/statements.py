@@ -39,7 +39,7 @@ TOKEN: Final = re.compile(
     | (?P<string>[eE]'(?:[^'\\]|\\.|'')*+'|'(?:[^']|'')*+'|\$(?P<tag>(?:[^\W\d]\w*)?)\$.*?\$(?P=tag)\$)
     | (?P<quoted>"(?:[^"]|"")*+")
     | (?P<unclosed>(?:['"]|/\*|\$(?:[^\W\d]\w*)?\$).*)
-    | (?P<word>\w+)
+    | (?P<word>(?!\$)(?:[\w$]|[^\x00-\x7f\s\u200b\u2060\ufeff])+)  # DuckDB's names may have $, ° or a vowel sign.
     | (?P<symbol>->|.)
     """,
     re.VERBOSE | re.DOTALL,

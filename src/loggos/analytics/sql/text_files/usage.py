@@ -14,7 +14,7 @@ _DISPLAY: Final = re.compile(r"(?:select (?:\S+ [,.] )*\S+ )?from loggos_files_\
 _ONE_TABLE: Final = re.compile(r"(select .*) from loggos_files_\d+ \. \S+((?: (?:where|group|order|limit) .*)?)")
 _NEEDS_ALL_ROWS: Final = re.compile(r" (?:group by|order by|summarize|(?:count|sum|avg|min|max|median) \() ")
 _SAVES_QUERY: Final = re.compile(r"prepare |create (?:or replace )?(?:temp\w* )?(?:recursive )?(?:view|macro|function) ")
-_ANY_COLUMN: Final = re.compile(r"(?:select|distinct|all|by|[,.()]) \* | (?:from|table|columns|#|loggos_files_\d+) ")
+_ANY_COLUMN: Final = re.compile(r"(?:select|distinct|all|by|[,.():]) \* | (?:from|table|columns|#|loggos_files_\d+) ")
 
 
 def words_without_views(statement: str) -> list[str]:
