@@ -7,7 +7,7 @@ The one exception is WIDTH_MAX: near it, the batches can decide whether the same
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import reduce
 from typing import Any, Final
@@ -167,14 +167,17 @@ def _add_fields(shape: Shape, records: Records, values: Values, only: Selection,
 def _places(records: Records, values: Values, keys: set[str]) -> dict[str, tuple[Position, int]]:
     places = {}
     missing = set(keys)
+    counts: Counter[int] = Counter()  # of the members so far, by row. The objects of one array are numbered through.
     for index in np.argsort(records.ranks[values.rows], kind="stable"):
         if not missing:
             break
         members = values.object_at(index)
+        row = values.rows[index]
         if not missing.isdisjoint(members):
-            position = records.position(values.rows[index])
-            places.update({key: (position, number) for number, key in enumerate(members) if key in missing})
+            position = records.position(row)
+            places.update({key: (position, number) for number, key in enumerate(members, counts[row]) if key in missing})
             missing.difference_update(members)
+        counts[row] += len(members)
     return places
 
 
