@@ -250,9 +250,9 @@ class _LocalDisk:
 
 def for_duckdb(path: str) -> str:
     """Return a path that `find` has returned in the form in which DuckDB does not take it for a pattern."""
-    if "://" in path or not glob.has_magic(path):
-        return path
-    return COPY_PREFIX + path if needs_alias(path) else glob.escape(path)
+    if needs_alias(path):
+        return COPY_PREFIX + path
+    return path if "://" in path else glob.escape(path)
 
 
 def as_named_by_duckdb(path: str) -> str:
@@ -266,11 +266,11 @@ def from_duckdb(name: str) -> str:
 
 
 def needs_alias(path: str) -> bool:
-    """Return whether a local path has both a wildcard character and a backslash.
+    """Return whether a local path begins with a tilde, or has both a wildcard character and a backslash.
 
-    Escaping would make such a path a pattern, in which DuckDB takes a backslash for a slash.
+    DuckDB takes any leading tilde for the home folder. Escaping makes a path a pattern, in which a backslash means a slash.
     """
-    return "\\" in path and "://" not in path and glob.has_magic(path)
+    return "://" not in path and (path.startswith("~") or ("\\" in path and glob.has_magic(path)))
 
 
 def _reason(error: OSError) -> str:

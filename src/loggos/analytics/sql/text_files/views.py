@@ -50,6 +50,7 @@ Warn = Callable[[str], None]
 _Versions = dict[str, tuple[int, int, int]]  # by path: the inode, the size and the time of the last write
 
 _CONFINED_COPY_BYTES: Final = 1 << 30  # of temporary files for one statement; the machine may be a node of the cluster
+_UNSUPPORTED_GZIP_FLAGS: Final = 0x13  # FTEXT, FHCRC and FCOMMENT of RFC 1952, which DuckDB rejects
 _FORMATS: Final = ("timestampformat", "dateformat")
 _OWN_OPTIONS: Final = ("totals", "extra_headers")  # DuckDB does not know them.
 _KEEP_ROWS: Final = dict.fromkeys(_OWN_OPTIONS, "keep")
@@ -411,7 +412,7 @@ class TextFiles:
 
     def _may_be_regular(self, path: str, mark: bytes = b"") -> bool:
         """Return whether DuckDB and a proof can both read a file as it is. It may begin with the byte order mark `mark`."""
-        return not re.search(r"[*?\[]|\.zst$", path) and self._duckdb_decodes(path, mark)
+        return not re.search(r"[*?\[]|^~|\.zst$", path) and self._duckdb_decodes(path, mark)
 
     def _rereadable(self, path: str) -> str:
         """Return the path, or that of a copy if it is a pipe."""
@@ -435,7 +436,11 @@ class TextFiles:
         if path.endswith(".zst"):  # Python needs a package for it
             return True
         with self._listing.open(path) as file:
-            is_known = compression_of(file.read(16)) == ("gzip" if path.endswith(".gz") else "")
+            start = file.read(16)
+        compression = compression_of(start)
+        if compression == "gzip" and start[3] & _UNSUPPORTED_GZIP_FLAGS:
+            return False
+        is_known = compression == ("gzip" if path.lower().endswith(".gz") else "")
         head = self._head(path).removeprefix(mark)
         return is_known and not has_cr_line_ends(head) and encoding_of(head) == ("utf-8", 0) and b"\0" not in head
 
@@ -444,7 +449,7 @@ class TextFiles:
             return path
         has_cr = has_cr_line_ends(self._head(path))
         blocks = ((text.replace("\r", "\n") if has_cr else text).encode() for text in self._read(path, encoding))
-        return self._copy(path.removesuffix(".gz").removesuffix(".zst"), blocks)
+        return self._copy(re.sub(r"(?i)\.(?:gz|zst)$", "", path), blocks)
 
     def _copy(self, path: str, blocks: Iterator[bytes]) -> str:
         copy = self._copies.enter_context(tempfile.TemporaryFile(prefix="loggos-sql-"))  # noqa: SIM115
