@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from itertools import count
 from typing import IO, TYPE_CHECKING, Any, Final
@@ -25,10 +25,14 @@ class Result:
     """The rows of a DuckDB relation, which has these `parameters`. The query runs while they are read.
 
     `has_records` says that it reads a topic. Text and JSON need no Arrow, whose import takes longer than most queries.
+    `finish` is called after the last row of text, JSON or Parquet. If it raises an error, the caller has not replaced a file yet.
     """
 
-    def __init__(self, database: Any, relation: Any, parameters: Any = None, *, has_records: bool = False) -> None:
+    def __init__(
+        self, database: Any, relation: Any, finish: Callable[[], None], parameters: Any = None, *, has_records: bool = False
+    ) -> None:
         self._database = database
+        self._finish = finish
         self._parameters = parameters
         self._has_records = has_records
         self._relation = relation
@@ -67,6 +71,7 @@ class Result:
         with ParquetWriter(file, reader.schema, compression="zstd") as writer:
             for batch in _batches(reader):
                 writer.write_batch(batch)
+        self._finish()
 
     def text_rows(self, rows_max: int | None = None) -> Iterator[tuple[str | None, ...]]:
         """Yield the rows, or the first `rows_max`, with every value as text and NULL as None."""
@@ -94,6 +99,7 @@ class Result:
         running = self._database.execute(query, self._parameters if query.named_parameters else None)
         while rows := running.fetchmany(BATCH_ROWS):
             yield from rows
+        self._finish()
 
 
 def _batches(reader: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:

@@ -98,7 +98,8 @@ class SqlSession:
         self._schemas: dict[TableName, str] = {}  # of the views, one for each table, because DuckDB's names ignore case
         self._columns: dict[TableName, list[str]] = {}  # for suggestions
         self._saved = SavedQueries()
-        self._views: list[View] = []  # of the running statement, like the next four
+        self._views: list[View] = []  # of the running statement, like the next five
+        self._is_finished = False
         self._scans = Scans()
         self._misfits = Misfits()
         self._warnings: dict[str, None] = {}
@@ -189,12 +190,11 @@ class SqlSession:
         self._misfits.restart()
         resources = ExitStack()
         result = None
+        self._is_finished = False
         try:
             result = self._start(rewritten, tables, parameters, rows_max, resources)
             yield result
-            if self._misfits.stop:  # TRY can hide the error.
-                raise self._misfits.stop.error()
-            self._file_views.commit()  # EXPLAIN ANALYZE runs a COPY only when its result is read.
+            self._finish()
         except _query_errors() as error:
             raise self._cause(error, statement, tables) from None
         except RuntimeError as error:
@@ -209,6 +209,15 @@ class SqlSession:
             self._scans.close()
             resources.close()
             self._report_warnings()
+
+    def _finish(self) -> None:
+        """Check and commit the statement, unless that has been done: its caller may since have replaced a file that it read."""
+        if self._is_finished:
+            return
+        if self._misfits.stop:  # TRY can hide the error.
+            raise self._misfits.stop.error()
+        self._file_views.commit()  # EXPLAIN ANALYZE runs a COPY only when its result is read.
+        self._is_finished = True
 
     def _report_warnings(self) -> None:
         warnings = [*self._misfits.warnings(), *self._warnings]
@@ -247,7 +256,7 @@ class SqlSession:
         """Define the views that a rewritten statement needs, and return its result, if it has one."""
         words = words_of(statement)
         if words in (["show", "tables"], ["show", "all", "tables"]):
-            return Result(self._database, self._show_tables())
+            return Result(self._database, self._show_tables(), self._finish)
         parsed = self._database.extract_statements(statement)
         if self._is_confined and any(one.type.name not in _READING for one in parsed):
             raise SqlError("this query may only read: run other statements with `loggos sql`")
@@ -301,7 +310,7 @@ class SqlSession:
         if relation is None or parsed[-1].type.name in _WITHOUT_RESULT:
             return None
         has_records = any(view.origin.table.schema in ("topics", "latest") for view in self._views)
-        return Result(self._database, relation, parameters, has_records=has_records)
+        return Result(self._database, relation, self._finish, parameters, has_records=has_records)
 
     def _add_view(self, table: TableName, origin: Origin) -> None:
         from loggos.analytics.sql.records.views import View

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Collection
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from loggos.analytics.sql.language.statements import ONLY_DESCRIBES, TableName, words_of
+from loggos.analytics.sql.language.statements import ONLY_DESCRIBES, TOKEN, TableName, text_of, words_of
 from loggos.analytics.sql.text_files.column_uses import Uses, uses_of
 
 _PREVIEW_ROWS_MIN: Final = 5_000
@@ -61,6 +63,14 @@ class Usage(NamedTuple):
             return True
         has_limit = self.rows_max is not None or "limit" in self.words or "fetch" in self.words
         return has_limit and not _NEEDS_ALL_ROWS.search(text)
+
+    def may_replace(self, paths: Collection[str]) -> bool:
+        """Return whether the statement is a COPY whose text names one of these local files, or a folder above it."""
+        if "copy" not in self.words:
+            return False
+        texts = (text_of(token) for token in TOKEN.finditer(self.statement) if token.lastgroup == "string")
+        targets = [os.path.realpath(target) for target in map(os.path.expanduser, texts) if os.path.exists(target)]
+        return any(Path(path).resolve().is_relative_to(target) for target in targets for path in paths)
 
     def may_read(self, view: TableName, name: str) -> bool:
         """Return false if the statement certainly does not read a column."""

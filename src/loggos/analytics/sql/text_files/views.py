@@ -342,6 +342,8 @@ class TextFiles:
             return None
         if usage.may_end_early() or any(word in usage.words for word in ("filename", FILE, *KEY_FUNCTIONS)):
             return None
+        if usage.may_replace(paths):  # `check_changed_files` would fail the statement for its own write.
+            return None
         # A file in S3 is not downloaded twice.
         if not all(("://" not in path or path.startswith("loggos://")) and self._may_be_regular(path) for path in paths):
             return None
