@@ -65,7 +65,7 @@ _ORDERS: Final = Kind.DAY_FIRST | Kind.MONTH_FIRST
 _DATES: Final = Kind.DATE | _ORDERS | Kind.DOTTED | Kind.EITHER_FIRST | Kind.WITH_TIME | Kind.WITH_ZONE | Kind.SHORT_YEAR
 _VALUES: Final = _NUMBERS | _DATES | Kind.TIME
 _LOOKALIKES: Final = Kind.PADDED | Kind.SIGNED | Kind.LOOKALIKE
-_KEEPS_CELLS: Final = Use.TEXT | Use.SHOWN | Use.MATCHED
+KEEPS_CELLS: Final = Use.TEXT | Use.SHOWN | Use.MATCHED
 
 _BLANK: Final = "[\u00a0\u2009\u202f'\u2019]"  # thousands separators; an ordinary space also occurs in phone numbers
 _LEAD: Final = r"[-+]?[1-9]\d{0,2}"
@@ -309,7 +309,7 @@ class CellTypes:
             raise Doubt(f"{number} {doubt}: {advice}", Use(0), has_misfits=not kinds & _LOOKALIKES)
         odd = self._odd_kinds(name)
         example = self._example(name, odd)
-        harmless = _KEEPS_CELLS
+        harmless = KEEPS_CELLS
         if kinds in _NUMBERS | Kind.SIGNED and kinds & _NUMBERS:
             harmless = Use.TEXT
         elif not kinds & (Kind.COMMA | Kind.COMMA_OR_GROUP | Kind.POINT_GROUPS):
@@ -359,7 +359,7 @@ class CellTypes:
             return "."
         unclear = kinds & (Kind.COMMA | Kind.POINT_GROUPS) or kinds & (Kind.COMMA_OR_GROUP | Kind.POINT_OR_GROUP) or Kind.POINT
         example = self._example(name, Kind.POINT if stated is Kind.COMMA else unclear, path)
-        harmless = _KEEPS_CELLS if kinds is Kind.POINT_GROUPS else Use.TEXT
+        harmless = KEEPS_CELLS if kinds is Kind.POINT_GROUPS else Use.TEXT
         as_text = f"types={{{quote_text(name)}: 'VARCHAR'}}"
         if stated or own == Kind.POINT | Kind.COMMA:
             conflict = "does not fit the given decimal mark" if stated else "has another decimal mark than other cells"

@@ -9,6 +9,7 @@ from __future__ import annotations
 import codecs
 import io
 import re
+from collections import deque
 from collections.abc import Collection, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
@@ -24,16 +25,21 @@ from loggos.analytics.sql.text_files.chunks import (
     whole_lines,
 )
 from loggos.analytics.sql.text_files.csv_files import BLOCK_BYTES, HEAD_LINES, Layout, has_word
-from loggos.analytics.sql.text_files.lookalikes import LOOKALIKE, NO_VALUE
+from loggos.analytics.sql.text_files.lookalikes import LOOKALIKE, NO_LOOKALIKE_START, NO_VALUE
 from loggos.base.errors import InputError
-from loggos.base.tabular.delimited import CsvReader, Dialect, Row
+from loggos.base.tabular.delimited import SAMPLE_ROWS, CsvReader, Dialect, Row
 from loggos.base.tabular.extra_rows import ExtraRows
 from loggos.base.tabular.row_dicts import CsvOptions
 
+# A name of VARCHAR, for words among which there may be so many values that cell_types.py would raise a Doubt.
+MAYBE_IN_DOUBT: Final = "TEXT"
 _TAIL_BYTES: Final = 16 << 10  # at the end of a file, which are parsed to judge its last rows
+_TAIL_LINES: Final = 2 * SAMPLE_ROWS  # if those have more bytes: the last rows, and as many to compare them with
+_TAIL_CHUNKS: Final = 3  # The last two may be short.
 _DIGITS: Final = "|".join(rf"\d{{{more}}}(?:\.\d{{1,{16 - more}}})?" for more in range(15))  # at most 17 with the first
 _MONTH: Final = "(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*"
 _CHARACTER: Final = "<character>"  # in a pattern, any that a cell may have
+_NO_DIGIT: Final = "<no digit>"  # any of those but a digit, or the first byte of a wide one
 
 
 class _Spelling(NamedTuple):
@@ -54,11 +60,18 @@ _DOUBLE: Final = _Spelling(
 _SHORT_DOUBLE: Final = _DOUBLE._replace(pattern=r"-?(?:0|[1-9]\d{0,8})(?:\.\d{1,8})?")  # far smaller as an automaton
 _OTHER: Final = _Spelling("", f"{_CHARACTER}*")
 _WORDS: Final = _Spelling(
-    "VARCHAR",
+    MAYBE_IN_DOUBT,
     f"{_CHARACTER}*[A-Za-z]{_CHARACTER}*",
     f"(?i:true|false|yes|no|nan|inf|infinity|utc|[ap]m|{_MONTH}|[eftz]|[^a-z])*",
 )
+# None is or resembles a value: it has no digit and cannot be NaN or Infinity, or it is a code such as c17 or user_17.
+_PLAIN_WORDS: Final = _WORDS._replace(
+    type="VARCHAR",
+    pattern=f"(?i:{_NO_DIGIT}*[b-eghj-mo-su-xz]|[afty]){_NO_DIGIT}*|(?i:[in][a-z]?)"
+    f"|(?:[A-Za-z]|(?:{NO_LOOKALIKE_START})[a-z]*)[-_0-9]{_CHARACTER}*",
+)
 _WIDER: Final = {
+    _PLAIN_WORDS: [_WORDS],
     _INTEGER: [_DOUBLE],
     _SHORT_DOUBLE: [_DOUBLE],
     _EMPTY: [
@@ -69,6 +82,7 @@ _WIDER: Final = {
         _Spelling("TIMESTAMP", TIMESTAMP),
         _Spelling("TIMESTAMPTZ", TIMESTAMPTZ),
         _Spelling("BOOLEAN", "true|false|True|False|TRUE|FALSE"),
+        _PLAIN_WORDS,
         _WORDS,
     ],
 }
@@ -112,7 +126,7 @@ class _Rows:
         self._extra_rows = ExtraRows("", options.totals, options.extra_headers, lambda _: None, has_word)
         self._extra_rows.set_columns(len(layout.names), layout.delimiter)
         if layout.has_header:
-            self._extra_rows.set_header(layout.names, first.decode())
+            self._extra_rows.set_header(self._parsed(first + b"\n")[0].cells, first.decode())
 
     def is_regular(self, lines: bytes) -> bool:
         """Return whether each line is blank or one correctly quoted row of the header's width."""
@@ -137,15 +151,17 @@ class _Rows:
 
     def _with_end_checked(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         """Yield the chunks, and check the last rows. The reader of jobs has checked the first ones when it read the header."""
-        tail = b""
+        last: deque[bytes] = deque(maxlen=_TAIL_CHUNKS)
         size = 0
         for chunk in chunks:
-            tail = tail + chunk if len(chunk) < _TAIL_BYTES else chunk
+            last.append(chunk)
             size += len(chunk)
             yield chunk
+        tail = b"".join(last)
         if len(tail) == size <= BLOCK_BYTES and tail.count(b"\n") < HEAD_LINES:  # These were all among the first rows.
             return
-        tail = tail[tail.rfind(b"\n", 0, -_TAIL_BYTES) + 1 :]
+        lines = max(tail.count(b"\n", -_TAIL_BYTES), _TAIL_LINES)
+        tail = b"\n".join(tail.rsplit(b"\n", lines + 1)[-lines - 1 :])
         self._extra_rows.data_rows(self._parsed(tail), tail, is_first=False, is_last=True)
 
     def _parsed(self, lines: bytes) -> list[Row]:
@@ -163,10 +179,15 @@ class _Rows:
         has_quotes = self._layout.is_quoted and b'"' in lines
         cells = []
         for spelling in spellings:
-            bare = spelling.pattern.replace(_CHARACTER, rf'[^"\r\n\x00{mark}]')
-            quoted = spelling.pattern.replace(_CHARACTER, r'(?:[^"\r\n\x00]|"")')
+            bare = _expanded(spelling.pattern, rf'[^"\r\n\x00{mark}%s]')
+            quoted = _expanded(spelling.pattern, r'(?:[^"\r\n\x00%s]|"")')
             cells.append(f'(?:{bare}|"(?:{quoted}|)"|)' if has_quotes else f"(?:{bare}|)")
         return search(lines, f"^(?:(?:{mark.join(cells)})?{self.line_end.decode()})*$")
+
+
+def _expanded(pattern: str, character: str) -> str:
+    """Return a spelling's pattern for bytes. `character` matches one of a cell, and has %s for further bytes to exclude."""
+    return pattern.replace(_CHARACTER, character % "").replace(_NO_DIGIT, character % r"0-9\xef")
 
 
 def _widened(spelling: _Spelling, column: Sequence[str]) -> _Spelling:
@@ -175,7 +196,7 @@ def _widened(spelling: _Spelling, column: Sequence[str]) -> _Spelling:
     cells = list(map(str.encode, set(column)))
 
     def all_match(pattern: str) -> bool:
-        return all(search_each(cells, f"^(?:{pattern.replace(_CHARACTER, '.')}|)$", is_unicode=True))
+        return all(search_each(cells, f"^(?:{_expanded(pattern, r'[^\n%s]')}|)$"))
 
     if all_match(spelling.pattern):
         return spelling

@@ -27,11 +27,11 @@ from loggos.analytics.sql.file_access.references import Call
 from loggos.analytics.sql.language.statements import TableName, call_sql, literal, quote_name, quote_text, select_sql
 from loggos.analytics.sql.records.origins import KEY_FUNCTIONS, Context
 from loggos.analytics.sql.records.scans import Scans
-from loggos.analytics.sql.text_files.cell_types import CellTypes, Doubt, Spelling
+from loggos.analytics.sql.text_files.cell_types import KEEPS_CELLS, CellTypes, Doubt, Spelling
 from loggos.analytics.sql.text_files.chunks import CHUNK_BYTES
 from loggos.analytics.sql.text_files.column_uses import Use, Uses
 from loggos.analytics.sql.text_files.csv_files import BLOCK_BYTES, CsvFiles, check_rows, detect_delimiter, read_text
-from loggos.analytics.sql.text_files.regular_csv import regular_types
+from loggos.analytics.sql.text_files.regular_csv import MAYBE_IN_DOUBT, regular_types
 from loggos.analytics.sql.text_files.regular_json import regular_columns
 from loggos.analytics.sql.text_files.usage import Usage
 from loggos.base.errors import InputError
@@ -185,6 +185,7 @@ class TextFiles:
             rows = self._shared_cells(view, scan, options)
         if names - proven.keys() <= unused:
             proven = dict.fromkeys(unused, "VARCHAR") | proven
+        proven = {name: kind for name, kind in proven.items() if kind != MAYBE_IN_DOUBT or uses().of(name) in KEEPS_CELLS}
         columns = self._csv_columns(call, scan, rows, proven, delimiters, partial(self._column, uses, usage.allows_misfits))
         if scan and len(paths) > 1 and "union_by_name" not in options:
             for name in columns:
