@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+from contextlib import chdir
 from itertools import combinations_with_replacement
 
 import pytest
@@ -14,7 +15,11 @@ from loggos.analytics.sql.session import SqlSession
 from loggos.analytics.sql.standalone import standalone_sources
 from loggos.analytics.sql.text_files.chunks import CHUNK_BYTES
 from loggos.analytics.sql.text_files.column_uses import Use, Uses
+from loggos.analytics.sql.text_files.csv_files import Layout
+from loggos.analytics.sql.text_files.regular_csv import regular_types
 from loggos.analytics.sql.text_files.regular_json import regular_columns
+from loggos.base.tabular.row_dicts import CsvOptions
+from loggos.cli.sql_output import Output, run_and_print
 from loggos.client import SqlError
 
 pytestmark = pytest.mark.slow
@@ -122,6 +127,7 @@ def test_every_pair_of_json_values(compare, values, query, use):
         (['"2026-01-02T03:04:05+01:00"'], True),
         (['"2026-01-02"', '"2026/01/03"'], False),
         (['{"y": [1]}', '{"x": true, "y": [2.5]}'], True),
+        (['[{"x": 1, "y": 2}, {"b": 3}]'], True),
         (['{"x": 1}', '{"X": 1}'], False),
         (["1", '"1"'], False),
         (["null"], False),
@@ -163,9 +169,81 @@ def test_a_long_fraction_in_a_later_chunk(compare, last, is_regular):
     assert compare("json", "SELECT min(n), max(n) FROM F", f'{usual}{{"n": {last}}}') == is_regular
 
 
-@pytest.mark.parametrize("selected", ["read_json", "read_json.*", "COLUMNS('a')", "#1", "*"])
+@pytest.mark.parametrize("selected", ["read_json", "read_json.*", "COLUMNS('a')", "#1", "*", "b: *"])
 def test_a_column_is_typed_if_a_query_reads_it_without_its_name(compare, selected):
     assert compare("json", f"SELECT {selected} FROM F", lines("1"))
+
+
+@pytest.mark.parametrize("name", ["temp_°C", "price$", "preis_€", "राशि"])
+@pytest.mark.parametrize(("suffix", "text"), [("csv", "k,NAME\na,9\nb,10\n"), ("jsonl", '{"NAME": 9}\n{"NAME": 10}\n')])
+def test_a_column_is_typed_if_its_unquoted_name_has_a_symbol_or_a_vowel_sign(session, tmp_path, name, suffix, text):
+    path = tmp_path / f"a.{suffix}"
+    path.write_text(text.replace("NAME", name))
+    assert session.table(f"SELECT max({name}) AS n FROM '{path}'").to_pylist() == [{"n": 10}]
+
+
+@pytest.mark.parametrize("value", ["5 kg", "1 Feb 2026", "Enero 12, 2026", "NaN", "Inf", "１２", "USD 5"])
+@pytest.mark.parametrize("repeats", [1, 200], ids=["first-block", "later-chunk"])
+def test_a_column_of_words_and_more_values_is_in_doubt(session, tmp_path, value, repeats):
+    words = "".join(f"1,{word},{LONG}\n" for word in ("light", "heavy", "bulk", "varies"))
+    path = tmp_path / "a.csv"
+    path.write_text("n,w,other\n" + words * repeats + f'1,"{value}",x\n' * 5 * repeats)
+    with pytest.raises(SqlError, match=f"among values such as '{value}'"):
+        session.table(f"SELECT max(w) FROM '{path}'")
+
+
+@pytest.mark.parametrize("word", ["tea", "Österreich", "NY", "c17", "user_17"])
+def test_plain_words_are_proven_to_be_text(word):
+    layout = Layout(("n", "w"), ",", is_quoted=True, has_header=True, is_plain=True)
+    assert regular_types(iter([f"n,w\n1,{word}\n".encode()]), layout, (), CsvOptions()) == ["BIGINT", "VARCHAR"]
+
+
+@pytest.mark.parametrize("header", [",name,other", "n,x,x"], ids=["unnamed", "namesakes"])
+def test_a_repeated_header_is_found_if_sql_renames_its_columns(compare, header):
+    table = f"{header}\n" + f"1,a,{LONG[:100]}\n" * 6_000
+    assert not compare("csv", "SELECT count(*) FROM F", table * 2)
+
+
+def test_a_second_table_is_found_among_the_last_100_long_rows(compare):
+    row = f"1,2.5,{LONG}\n"
+    assert not compare("csv", "SELECT count(*) FROM F", f"n,x,other\n{row * 1_500}key,price,note\n{row * 90}")
+
+
+@pytest.mark.parametrize(("suffix", "text"), [("csv", "a\n1\n"), ("jsonl", lines("1"))])
+@pytest.mark.parametrize(
+    ("name", "encode"),
+    [
+        ("~a.{}", bytes),
+        ("a.{}.GZ", gzip.compress),
+        ("a.{}.GZ", bytes),
+        ("a.{}.gz", lambda data: b"\x1f\x8b\x08\x10" + bytes(6) + b"a comment\0" + gzip.compress(data)[10:]),
+    ],
+    ids=["tilde", "capitals", "not-compressed", "gzip-comment"],
+)
+def test_a_file_that_duckdb_cannot_open_itself(session, tmp_path, suffix, text, name, encode):
+    (tmp_path / name.format(suffix)).write_bytes(encode(text.encode()))
+    with chdir(tmp_path):
+        assert session.table(f"SELECT sum(a) AS a FROM read_{suffix[:4]}('*')").to_pylist() == [{"a": 1}]
+
+
+def test_a_parquet_file_whose_name_begins_with_a_tilde(session, tmp_path):
+    with chdir(tmp_path):
+        found = session.table("COPY (SELECT 1 AS a) TO './~a.parquet'; SELECT a, filename FROM '*.parquet'")
+    assert found.to_pylist() == [{"a": 1, "filename": "~a.parquet"}]
+
+
+def test_copy_can_replace_the_file_that_it_reads(session, tmp_path):
+    path = tmp_path / "a.jsonl"
+    path.write_text(lines("1"))
+    session.table(f"COPY (SELECT a + 0.5 AS a FROM '{path}') TO '{path}'")
+    assert json.loads(path.read_text()) == {"a": 1.5}
+
+
+def test_the_output_can_replace_the_file_that_a_query_reads(session, tmp_path):
+    path = tmp_path / "a.jsonl"
+    path.write_text(lines("1"))
+    run_and_print(session, f"SELECT a + 0.5 AS a FROM '{path}'", {}, Output("jsonl", str(path)))
+    assert json.loads(path.read_text()) == {"a": 1.5}
 
 
 @pytest.mark.parametrize("header", ['"n,1",s', "n,s"])
