@@ -22,7 +22,7 @@ from loggos.client.files.connections import RequestBody
 from loggos.client.files.directory_sync import DirectoryMirror
 from loggos.client.files.errors import error_from_response
 from loggos.client.files.filesystem import LoggosFileSystem
-from loggos.client.files.limits import SMALL_BYTES
+from loggos.client.files.limits import PART_BYTES, SMALL_BYTES
 from loggos.client.files.mirror.loggos_root import LoggosRoot
 from loggos.client.files.transfers import Transfer, TransferQueue, run_transfers
 from loggos.files.limits import LISTING_ENTRIES
@@ -210,6 +210,20 @@ def test_ctrl_c_ends_a_concurrent_download_and_leaves_no_draft(tmp_path):
         assert is_writing.wait(60)
         raise KeyboardInterrupt
     assert not list(tmp_path.iterdir())
+
+
+def test_four_files_of_a_block_are_copied_at_once_and_a_larger_one_in_the_callers_thread():
+    together = threading.Barrier(4, timeout=60)
+    threads = []
+
+    def copy(callback):
+        threads.append(threading.current_thread())
+
+    with TransferQueue(lambda transfer: nullcontext(Callback())) as queue:
+        for name in "abcd":
+            queue.add(Transfer(name, name, PART_BYTES, lambda callback: together.wait()))
+        queue.add(Transfer("e", "e", PART_BYTES + 1, copy))
+    assert threads == [threading.current_thread()]
 
 
 def test_an_error_in_the_callers_thread_lets_the_earlier_transfers_finish():

@@ -35,7 +35,7 @@ LocalSources = Annotated[list[str], Argument(metavar="SOURCE", help="Local paths
 Target = Annotated[str, Argument(metavar="TARGET", help="Path in the cluster")]
 Force = Annotated[bool, Option("-f", help="Overwrite existing files")]
 Threads = Annotated[
-    str | None, Option("-t", metavar="N", help=f"Small files to copy concurrently [default: {IDLE_CONNECTIONS_MAX}]")
+    str | None, Option("-t", metavar="N", help=f"The most files to copy concurrently [default: {IDLE_CONNECTIONS_MAX}]")
 ]
 
 

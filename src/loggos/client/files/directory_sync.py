@@ -176,7 +176,7 @@ class DirectoryMirror:
         """
         if not self._may_be_same(name):
             return False
-        if self.sizes[name] <= MEMORY_BYTES:  # Such files are compared concurrently anyway.
+        if self.sizes[name] <= MEMORY_BYTES:  # Many such files are compared at once anyway.
             return self._source.checksum(name) == self._target.checksum(name)
         wait = start_in_thread(partial(self._target.checksum, name))
         return self._source.checksum(name) == wait()

@@ -26,5 +26,5 @@ BATCH_PATHS_BYTES: Final = 4_000  # of their paths, so that the request's URL us
 BUFFERED_BYTES: Final = 32 << 10  # how much of a body a host accepts even while its node is not reading
 LINE_BYTES: Final = 1_024  # searched for a line end at a time
 MEMORY_BYTES: Final = 16 << 20  # buffered in memory by a writer; the rest of a part goes to a temporary file
-CONCURRENT_BYTES_MAX: Final = 4 * MEMORY_BYTES  # of the files that are copied concurrently, which bounds their buffers
+CONCURRENT_BYTES_MAX: Final = 4 * MEMORY_BYTES  # in the buffers of the files that are copied concurrently
 PART_BYTES: Final = 128 << 20  # One block. A writer uploads this much at a time, and repeats it if the node fails.

@@ -1,8 +1,8 @@
 """Runs many file copies, for the `loggos fs` commands and for the methods of the file system.
 
-Copying a small file is mostly waiting for the cluster, which syncs many files as quickly as one, so small files are copied
-concurrently. A large file is copied in the caller's thread, where Ctrl-C can interrupt it. Errors and progress are always
-reported in the caller's thread, in the order in which it waits for the copies.
+Copying a small file is mostly waiting for the cluster, which syncs many files as quickly as one, so files are copied concurrently.
+A file of several blocks is copied in the caller's thread, where Ctrl-C also interrupts the long wait for its checksum. Errors and
+progress are always reported in the caller's thread, in the order in which it waits for the copies.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from fsspec.callbacks import Callback
 
-from loggos.client.files.limits import CONCURRENT_BYTES_MAX, IDLE_CONNECTIONS_MAX, MEMORY_BYTES
+from loggos.client.files.limits import CONCURRENT_BYTES_MAX, IDLE_CONNECTIONS_MAX, MEMORY_BYTES, PART_BYTES
 
 _PROGRESS_S: Final = 0.1  # how often the progress of another thread is reported
 
@@ -31,6 +31,11 @@ class Transfer(NamedTuple):
     size: int | None
     copy: Callable[[Any], object]
     is_quick: bool = False
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The most memory that the copy's content takes."""
+        return min(self.size or 0, MEMORY_BYTES)
 
 
 # The block of this context manager gets a progress callback, and raises the transfer's error.
@@ -85,16 +90,16 @@ class TransferQueue:
         self._pending_bytes = 0
 
     def add(self, transfer: Transfer) -> None:
-        """Run a transfer: in a pool thread up to MEMORY_BYTES, and otherwise at once. Those with one target keep their order."""
+        """Run a transfer: in a pool thread up to PART_BYTES, and otherwise at once. Those with one target keep their order."""
         while transfer.target in self._pending:
             self._finish_oldest()
-        if transfer.is_quick or transfer.size is None or transfer.size > MEMORY_BYTES:
+        if transfer.is_quick or transfer.size is None or transfer.size > PART_BYTES:
             self._run_here(transfer)
             return
-        while len(self._pending) >= self._pending_max or self._pending_bytes + transfer.size > CONCURRENT_BYTES_MAX:
+        while len(self._pending) >= self._pending_max or self._pending_bytes + transfer.buffered_bytes > CONCURRENT_BYTES_MAX:
             self._finish_oldest()
         self._pending[transfer.target] = _Running(transfer, self._pool)
-        self._pending_bytes += transfer.size
+        self._pending_bytes += transfer.buffered_bytes
 
     def _run_here(self, transfer: Transfer) -> None:
         try:
@@ -114,7 +119,7 @@ class TransferQueue:
         with self._watch(running.transfer) as callback:
             running.wait(callback)
         del self._pending[target]
-        self._pending_bytes -= running.transfer.size or 0
+        self._pending_bytes -= running.transfer.buffered_bytes
 
     def __enter__(self) -> Self:
         return self
