@@ -28,6 +28,8 @@ _HEADER: Final = struct.Struct("100s8s16x12s12s8xc100s255x")  # of a tar member:
 _END: Final = bytes(tarfile.BLOCKSIZE)  # A block of zeros ends a tar archive.
 _OCTAL_MAX: Final = 8**11 - 1  # the largest size or time that fits a header
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
+_WORKERS: Final = zstd.CompressionParameter.nb_workers  # One compresses while Python reads, if the library has threads.
+_COMPRESSION: Final[dict[int, int]] = {zstd.CompressionParameter.compression_level: 1, _WORKERS: min(1, _WORKERS.bounds()[1])}
 _NODE_PATH: Final = re.compile(rb'(?m)^ *export NODE_PATH=".*')
 
 
@@ -91,7 +93,7 @@ def pack_tree(folder: Path, file: IO[bytes], is_wanted: Callable[[str], bool] = 
     names = sorted(entries, key=lambda name: (_is_package(name), name))
     require_free_space(folder, 0)
     with (
-        io.BufferedWriter(zstd.ZstdFile(file, "w", level=1), CHUNK_BYTES) as stream,
+        io.BufferedWriter(zstd.ZstdFile(file, "w", options=_COMPRESSION), CHUNK_BYTES) as stream,
         tarfile.open(fileobj=stream, mode="w:", format=tarfile.GNU_FORMAT, encoding="utf-8") as archive,
     ):
         for name in names:
