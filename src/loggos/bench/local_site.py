@@ -46,7 +46,7 @@ memory = "64MiB"
 SHOP: Final = DATABASES + SERVICE.format(name="shop") + 'replicas = 2\nuses = ["db", "queue"]\n'
 # The roles that are recognised by a part of the command line. The other processes of Loggos are named "loggos-ROLE".
 ROLES: Final = {
-    "-m patroni": "Patroni",
+    "patroni.yml": "Patroni",
     "fleet.redis.launcher": "Redis launcher",
     "fleet.postgres.launcher": "PostgreSQL launcher",
 }

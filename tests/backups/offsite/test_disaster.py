@@ -92,7 +92,7 @@ def test_a_commit_that_patroni_has_not_recorded_is_not_promised(tmp_path):
             launcher = psutil.Process(fleet.ready("shop.db")[0]["pid"])
         site.cli("backup", "schedule", tmp_path / "store", "--drill-every", "off")
         wait_for(lambda: (loss := site.loss("shop.db")) and loss.lost_ms == 0, "the idle database is wholly safe", poll_s=1)
-        (patroni,) = with_word(launcher.children(), "patroni")
+        (patroni,) = with_word(launcher.children(), "patroni.yml")
         with psycopg.connect(url, autocommit=True) as connection:
             patroni.suspend()
             try:

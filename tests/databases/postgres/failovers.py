@@ -189,7 +189,7 @@ class Site:
 
     def superuser(self, number):
         """Return the arguments with which `query` signs in as the superuser."""
-        secrets = self.processes(number, "-m patroni")[0].environ()["LOGGOS_SECRETS"]
+        secrets = self.processes(number, "patroni.yml")[0].environ()["LOGGOS_SECRETS"]
         instance = json.loads(self.machines[number].path(f"{secrets}/{INSTANCE_FILE}").read_text())
         return {"user": SUPERUSER, "password": instance["passwords"][SUPERUSER]}
 
@@ -382,7 +382,7 @@ class Site:
         return suspended(self.processes(number)[::-1])
 
     def pause_patroni(self, number):
-        return suspended(self.processes(number, "-m patroni"))
+        return suspended(self.processes(number, "patroni.yml"))
 
     @contextmanager
     def switchover(self, number):

@@ -206,7 +206,7 @@ def test_a_standby_whose_slot_was_invalidated_returns(database):
 def test_a_primary_that_cannot_write_yields_to_the_synchronous_standby(database):
     """https://github.com/patroni/patroni/issues/2819. A limit on the size of files stands in for the full disk."""
     primary, successor = database.having(PRIMARY), database.having(SYNC_STANDBY)
-    (patroni,) = with_word(primary.launcher.children(), "patroni")
+    (patroni,) = with_word(primary.launcher.children(), "patroni.yml")
     for process in patroni, primary.postmaster, *primary.postmaster.children():
         limit_files(process, 100_000)
     assert primary.sql("SELECT pg_logical_emit_message(true, '', repeat('x', 200000))") is None

@@ -50,6 +50,13 @@ from loggos.security.profile import Profile, load_profile
 CHECK_S: Final = 1.0
 LOG_END_S: Final = 2.0  # for the last lines of the log; an orphaned backend may keep its pipe open
 _CLUSTER_CA: Final = "cluster-ca.pem"  # in the task's working directory
+# Patroni's imports take a second, so they run while the data is prepared. If the launcher ends first, the input is empty.
+_PATRONI_PROGRAM: Final = """import sys
+from patroni import __main__, api, config_generator, ha
+from patroni.dcs import zookeeper
+if sys.stdin.read():
+    __main__.main()
+"""
 
 
 def main() -> int:
@@ -67,6 +74,7 @@ def main() -> int:
     with connected(profile) as zookeeper:
         upgrader = Upgrader(instance, zookeeper, archive)
         instance = _with_version(upgrader.settle(), zookeeper)
+        patroni = _load_patroni(profile)
         instance = checked(_with_version(ensure_data(instance, zookeeper, publish), zookeeper))
         _publish(instance, zookeeper)
         wanted = partial(_read, zookeeper, f"{instance.namespace}/{WANTED_ZNODE}")
@@ -79,7 +87,7 @@ def main() -> int:
         waiting = WaitingSegments(instance.data)
         start_slot_threads(instance, zookeeper, probe.refusals)
         probe.refusals.listeners.append(partial(hasten_promotion, instance.data))
-        patroni = _start_patroni(instance, profile)
+        _start_patroni(patroni, instance, profile)
         with _copying_log(patroni, probe.refusals):
             return _supervise(instance, upkeep, upgrader, patroni, probe.refusals, waiting)
 
@@ -135,18 +143,28 @@ def _publish_value(namespace: str, profile: Profile | None, znode: str, value: o
         _write(zookeeper, f"{namespace}/{znode}", msgspec.json.encode(value))
 
 
-def _start_patroni(instance: Instance, profile: Profile | None) -> subprocess.Popen[bytes]:
-    zookeeper: dict[str, Any] = {"hosts": patroni_hosts(os.environ["LOGGOS_CLUSTER"].split(","), profile)}
+def _load_patroni(profile: Profile | None) -> subprocess.Popen[bytes]:
+    """Return Patroni's process, which waits for `_start_patroni`."""
     variables = dict(os.environ)
     if profile is not None:
         authorities = os.path.abspath(_CLUSTER_CA)
         Path(authorities).write_text(profile.ca)
-        zookeeper |= {"use_ssl": True, "cacert": authorities, "auth_data": {"digest": f"{profile.user}:{profile.secret}"}}
         variables |= {"SSL_CERT_FILE": authorities, "SSL_CERT_DIR": os.devnull}  # kazoo would accept any public certificate
+    command = [sys.executable, "-c", _PATRONI_PROGRAM, str(PATRONI_FILE)]
+    return subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stderr=subprocess.PIPE)
+
+
+def _start_patroni(patroni: subprocess.Popen[bytes], instance: Instance, profile: Profile | None) -> None:
+    zookeeper: dict[str, Any] = {"hosts": patroni_hosts(os.environ["LOGGOS_CLUSTER"].split(","), profile)}
+    if profile is not None:
+        authorities = os.path.abspath(_CLUSTER_CA)
+        zookeeper |= {"use_ssl": True, "cacert": authorities, "auth_data": {"digest": f"{profile.user}:{profile.secret}"}}
     configuration = local_configuration(instance, zookeeper)
     configuration["postgresql"]["bin_name"] = {"pg_isready": str(write_patient_isready(instance.bin, Path.cwd()))}
     PATRONI_FILE.write_text(json.dumps(configuration, ensure_ascii=False))
-    return subprocess.Popen([sys.executable, "-m", "patroni", PATRONI_FILE], env=variables, stderr=subprocess.PIPE)
+    assert patroni.stdin is not None
+    with suppress(BrokenPipeError), patroni.stdin:  # If Patroni has ended, its log says why.
+        patroni.stdin.write(b"start")
 
 
 @contextmanager

@@ -43,8 +43,11 @@ _SEGMENT_END: Final = SEGMENT_BYTES.to_bytes(4, "little")
 _FRAME_BYTES_MAX: Final = 80_000  # No frame of Snappy's framing format is longer.
 _FRAME_BYTES_MIN: Final = 9  # a header, a checksum, and one byte of data
 _FRAME_HEADER_BYTES: Final = 4
-# From Python 3.14 on, each of Barman's workers would import boto3 again. Python has no variable for this setting.
-_FORK_WORKERS: Final = "import multiprocessing\nmultiprocessing.set_start_method('fork')\n"
+# This runs before each of Barman's programs. Python has no variables for these settings.
+_BARMAN_SETUP: Final = """import multiprocessing.util
+multiprocessing.set_start_method("fork")  # or each worker would import boto3 again
+multiprocessing.util.get_temp_dir()  # or Barman would delete its manager's socket, and wait a second for that process to end
+"""
 _MANIFEST: Final = "contents.json"
 # These two files are in the launcher's working directory. The program is a copy of archive_command.py.
 UPLOAD_SOCKET: Final = "upload.sock"
@@ -348,7 +351,7 @@ class Archive:
         # The output goes to a file, because the workers of a killed Barman would keep a pipe open.
         with tempfile.TemporaryDirectory() as scratch, tempfile.TemporaryFile("w+", errors="replace") as output:
             if sys.platform == "linux":
-                Path(scratch, "sitecustomize.py").write_text(_FORK_WORKERS)
+                Path(scratch, "sitecustomize.py").write_text(_BARMAN_SETUP)
                 variables["PYTHONPATH"] = os.pathsep.join(filter(None, (scratch, variables.get("PYTHONPATH"))))
             if code := subprocess.call(command, env=variables, cwd=scratch, stdout=output, stderr=output):
                 output.seek(0)
