@@ -1,8 +1,8 @@
 """Runs many file copies, for the `loggos fs` commands and for the methods of the file system.
 
-Copying a small file is mostly waiting for the cluster, which syncs many files as quickly as one, so files are copied concurrently.
-A file of several blocks is copied in the caller's thread, where Ctrl-C also interrupts the long wait for its checksum. Errors and
-progress are always reported in the caller's thread, in the order in which it waits for the copies.
+Copying a small file is mostly waiting for the cluster, which syncs many files as quickly as one, so files are copied
+concurrently. A file of several blocks is copied in the caller's thread, where Ctrl-C also interrupts the long wait for its
+checksum. Errors and progress are always reported in the caller's thread, in the order in which it waits for the copies.
 """
 
 from __future__ import annotations
