@@ -281,6 +281,27 @@ def test_a_file_that_is_replaced_after_the_proof_is_not_rounded(session, tmp_pat
         list(result.text_rows())
 
 
+@pytest.mark.parametrize("head", ["a,b\n1,x\n", 'a,b\n1,"x\ny"\n'], ids=["regular", "irregular"])
+def test_a_row_that_is_appended_to_a_csv_file_during_a_query_is_not_rounded(session, tmp_path, head):
+    path = tmp_path / "a.csv"
+
+    def total(appended):
+        path.write_text(head)
+        with session.run(f"SELECT sum(a) FROM '{path}'") as result:
+            path.write_text(head + appended)
+            return list(result.text_rows())
+
+    assert total("2,z\n") == [("3",)]
+    with pytest.raises(SqlError, match="changed while it was read"):
+        total("2.5,z\n")
+
+
+def test_a_copy_may_replace_the_csv_file_that_it_reads(session, tmp_path):
+    (path := tmp_path / "a.csv").write_text("a\n1\n")
+    session.table(f"COPY (SELECT a + 0.5 AS a FROM '{path}') TO '{path}'")
+    assert path.read_text() == "a\n1.5\n"
+
+
 @pytest.mark.parametrize("suffix", ["csv", "jsonl", "parquet"])
 def test_a_query_on_a_local_file_imports_only_what_it_needs(session, tmp_path, suffix):
     path = tmp_path / f"a.{suffix}"

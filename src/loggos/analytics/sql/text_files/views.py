@@ -92,7 +92,7 @@ class TextFiles:
         self._scans = Scans()
         self._copies = ExitStack()
         self._copied_bytes = 0
-        self._proofs: list[tuple[_Versions, Callable[[], bool]]] = []  # of JSON files, with a function that repeats each
+        self._proofs: list[tuple[_Versions, Callable[[], bool]]] = []  # of the files' types, with a function that repeats each
         self._cancelled = cancelled
 
     def close(self) -> None:
@@ -105,7 +105,7 @@ class TextFiles:
         try:
             paths = [self._rereadable(path) for path in paths]
             if "csv" in call.function:
-                rows, columns = self._csv(view, call, paths, usage)
+                rows, columns = self._watched_csv(view, call, paths, usage)
             elif others := call.options.keys() - _SPLITTING_OPTIONS - _ORIGIN_OPTIONS:
                 rows, columns = self._duckdb_json(call, paths, min(others))
             elif regular := self._regular_json(view, call, paths, usage):
@@ -143,6 +143,21 @@ class TextFiles:
             if (reading.totals, reading.extra_headers) != ("keep", "keep"):
                 check_rows(read(), path, reading, options.get("comment", ""))
         return delimiter
+
+    def _watched_csv(self, view: TableName, call: Call, paths: list[str], usage: Usage) -> tuple[str, dict[str, str]]:
+        """Return the result of `_csv`, which `check_changed_files` compares with that for the files as they are then."""
+        versions = _local_versions(paths)
+        rows, columns = self._csv(view, call, paths, usage)
+
+        def still_holds() -> bool:
+            try:
+                return self._csv(view, call, paths, usage)[1] == columns
+            except InputError, OSError, SqlError:
+                return False
+
+        if not usage.may_replace(paths):
+            self._proofs.append((versions, still_holds))
+        return rows, dict(columns)
 
     def _csv(self, view: TableName, call: Call, paths: list[str], usage: Usage) -> tuple[str, dict[str, str]]:
         """Return SQL for the table of cells, and for each column."""
@@ -363,7 +378,7 @@ class TextFiles:
         return call_sql("read_json", paths, reading), {name: quote_name(name) for name in types}
 
     def check_changed_files(self) -> None:
-        """Raise SqlError if a JSON file has changed since its types were proven, to records that DuckDB may have rounded."""
+        """Raise SqlError if a file has changed since its types were inferred, to values that DuckDB may have rounded."""
         for versions, still_holds in self._proofs:
             current = _local_versions(versions)
             changed = [path for path, version in current.items() if version != versions[path]]
