@@ -7,7 +7,7 @@ import re
 import subprocess
 import sys
 from contextlib import chdir
-from itertools import combinations_with_replacement
+from itertools import combinations_with_replacement, product
 
 import pytest
 
@@ -50,6 +50,10 @@ JSON_LINES = [
 CSV_LINES = [
     *("1.5,a,x", "007,a,x", "9007199254740993,a,x", "n/a,a,x", '"1","a""b",x', "1,a", "1,a,x,y", "1,a,x,", ",,", "", "1,a,x\r"),
     *("n,s,other", "# note,,", "3,Grand total,", '1,"a\nb",x', '1,a"b,x', "1,\udcff,x", "1,a\0,x", "\ufeff1,a,x", " 1,a,x"),
+]
+CSV_CELLS = [
+    *("", "7", "007", "2.5", "1e5", '"1,5"', "NaN", "-inf", "true", "No", "2026-01-02", "2026-01-02T03:04:05Z", "1 May 2026"),
+    *("Jan-26", "3:05 PM", "5 kg", "$5", "EUR 5", "USD5", "Q1", "c17", "tea", "Köln", "n/a", "Product 12", "Total"),
 ]
 LONG = "x" * 1_000  # in a column that no query reads, so that few rows fill several chunks
 
@@ -102,6 +106,12 @@ def test_every_pair_of_json_values(compare, values, query, use):
     assert len(regular) > len(values)
     for text in regular:
         assert compare("json", query, text)
+
+
+@pytest.mark.full
+def test_every_pair_of_csv_cells(compare):
+    files = ["a,b\n" + "".join(f"{cell},x\n" for cell in (one, *[other] * 3)) for one, other in product(CSV_CELLS, repeat=2)]
+    assert sum(compare("csv", "SELECT max(a) FROM F", text) for text in files) > len(CSV_CELLS)
 
 
 @pytest.mark.parametrize(
