@@ -89,7 +89,8 @@ class _IncarnationNetwork:
         return self._network.listen(self._incarnation, host, port, factory)
 
     async def resolve(self, host: str) -> Sequence[str]:
-        return [host]  # `connect` resolves names itself
+        self._network.resolve(host, self._incarnation)  # raises OSError for an unknown name
+        return [host]  # `connect` and `probe_kernel` take a known name as its address
 
     async def connect(self, host: str, port: int, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         return await self._network.connect(self._incarnation, host, port, factory)
