@@ -14,7 +14,7 @@ import pytest
 
 from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run as run_loop
-from loggos.host.network import PEER_USER_TIMEOUT_MS, HostNetwork
+from loggos.host.network import PEER_USER_TIMEOUT_MS, HostNetwork, set_keepalive
 
 BURST = 200
 
@@ -82,6 +82,26 @@ def test_a_dialled_connection_gives_up_a_silent_machine_in_seconds(uvloop: bool,
         transport.abort()
         server.close()
         await env.close()
+
+    run_loop(main, prefer_uvloop=uvloop)
+
+
+@pytest.mark.parametrize("uvloop", [False, True])
+def test_a_connection_may_be_closed_before_it_is_returned(uvloop):
+    class Closing(asyncio.Protocol):
+        def connection_made(self, transport):
+            set_keepalive(transport, is_on=True)  # uvloop then keeps a socket object beyond the close
+            transport.close()
+            asyncio.get_running_loop().call_soon(transport.abort)
+
+    async def main():
+        network = HostNetwork(asyncio.get_running_loop())
+        server = await network.listen("127.0.0.1", 0, asyncio.Protocol)
+        transport, _ = await network.connect("127.0.0.1", server.port, Closing)
+        await asyncio.sleep(0)
+        set_keepalive(transport, is_on=False)
+        assert transport.is_closing()
+        server.close()
 
     run_loop(main, prefer_uvloop=uvloop)
 

@@ -152,16 +152,21 @@ def _bind_private(path: str) -> socket.socket:
     return listening
 
 
+def _open_socket(transport: asyncio.BaseTransport) -> Any:
+    """Return a transport's socket, or None. Its peer may have ended the connection even before `connect` returns."""
+    return None if transport.is_closing() else transport.get_extra_info("socket")
+
+
 def set_no_delay(transport: asyncio.BaseTransport) -> None:
     """Set TCP_NODELAY. On Linux both event loops already do so; this is for other platforms."""
-    connection = transport.get_extra_info("socket")
+    connection = _open_socket(transport)
     if connection is not None and connection.family in (socket.AF_INET, socket.AF_INET6):
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
 def set_user_timeout(transport: asyncio.BaseTransport) -> None:
     """Set TCP_USER_TIMEOUT where it exists, so that an unresponsive host is given up after seconds rather than minutes."""
-    connection = transport.get_extra_info("socket")
+    connection = _open_socket(transport)
     option = getattr(socket, "TCP_USER_TIMEOUT", None)
     if option is not None and connection is not None and connection.family in (socket.AF_INET, socket.AF_INET6):
         connection.setsockopt(socket.IPPROTO_TCP, option, PEER_USER_TIMEOUT_MS)
@@ -169,7 +174,7 @@ def set_user_timeout(transport: asyncio.BaseTransport) -> None:
 
 def set_keepalive(transport: asyncio.BaseTransport, *, is_on: bool) -> None:
     """Start or stop probing an idle TCP connection, without which nothing shows that the other machine has died."""
-    connection = transport.get_extra_info("socket")
+    connection = _open_socket(transport)
     if connection is None:
         return
     if is_on:

@@ -139,9 +139,10 @@ class BufferedExchange(Exchange):
         if self._blocks or self._tail:
             # What the replica does not take stays on disk. The kernel's buffers count as the proxy's memory too.
             connection.transport.set_write_buffer_limits(0)
-            with suppress(OSError):
-                sender = connection.transport.get_extra_info("socket")
-                sender.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, BLOCK_BYTES)
+            if not connection.transport.is_closing():
+                with suppress(OSError):
+                    sender = connection.transport.get_extra_info("socket")
+                    sender.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, BLOCK_BYTES)
             self.kept = None
             self.client.proxy.loop.call_soon(self.upstream_drained)
 
