@@ -1,6 +1,7 @@
 """`apply`, its dry run and `revert` on three real nodes that lack a program."""
 
 import json
+import os
 
 import pytest
 
@@ -13,7 +14,8 @@ SERVICE = '[service.{name}]\ncommand = "{command}"\ncode = false\nhealthy_after 
 
 @pytest.fixture(scope="module")
 def fleet():
-    with running_fleet(3) as running:
+    # A node starts each Python on its PATH, and a developer's machine may have too many for the time limit of a check.
+    with running_fleet(3, PATH=os.defpath) as running:
         yield running
 
 

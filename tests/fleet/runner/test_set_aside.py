@@ -15,7 +15,7 @@ from loggos.fleet.runner.ownership import take_over
 from loggos.fleet.runner.processes import send_signal
 from loggos.fleet.runner.sandbox import scratch_removal_steps
 from loggos.fleet.runner.set_aside import GUARD_FILE, REPLICAS_MAX, Guard, set_aside_guards, write_guard
-from tests.fleet.runner.harness import is_running, may_change_users, runner_in
+from tests.fleet.runner.harness import may_change_users, runner_in, runner_listens
 from tests.fleet.runner.test_written_files import BUILT_NS, LOADING_NS, READY_NS, SERVING_NS, STARTED_NS, write
 from tests.waiting import wait_for
 
@@ -116,7 +116,7 @@ def test_every_way_of_ending_a_replica_keeps_its_data(tmp_path, way):
         else:
             for process, number in (server, signal.SIGSTOP), (shim, signal.SIGKILL), (server, signal.SIGKILL):
                 send_signal(process, number)
-            wait_for(lambda: not is_running(server))
+            wait_for(lambda: not runner_listens(runner))
         runner.ended(task)
         runner.call("forget", task)
         [guard] = runner.call("set_aside")
