@@ -1,14 +1,13 @@
 """Reading offset ranges into Arrow."""
 
-from contextlib import closing
 
 import pytest
 from confluent_kafka import Message
-from kafka import KafkaProducer
 
 from loggos.client.streams.arrow_batches import BATCH_BYTES, BatchReader, OffsetRange, OffsetsMissing, _BatchBuilder
 from loggos.client.streams.records import TopicError
-from tests.analytics.sql.records import TIMEOUT_S, delete_before, plain_read, write, write_history
+from tests.analytics.sql.records import delete_before, plain_read, write, write_history
+from tests.client.streams.odd_headers import write_with_latin1_header
 
 pytestmark = pytest.mark.process
 
@@ -39,17 +38,12 @@ def test_offsets_that_never_arrive_are_an_error(servers):
 
 
 def test_a_header_name_that_is_not_utf8_does_not_end_the_read(servers):
-    class Latin1(str):
-        def encode(self, *_):
-            return super().encode("latin-1")
-
-    write(servers, "latin", [])
-    with closing(KafkaProducer(bootstrap_servers=servers)) as producer:
-        producer.send("latin", b"kept", headers=[(Latin1("é"), b"1")]).get(TIMEOUT_S)
+    write(servers, "latin", [b"plain"] * 100)  # after which Python skips its check of a direct call's result
+    write_with_latin1_header(servers, "latin", b"kept")
     with BatchReader(servers, {}) as reader:
-        (batch,) = reader.read("latin", reader.ranges("latin"), headers=True)
-    assert batch["value"].to_pylist() == [b"kept"]
-    assert "not UTF-8" in batch["headers"][0].as_py()[0]["key"]
+        rows = [row for batch in reader.read("latin", reader.ranges("latin"), headers=True) for row in batch.to_pylist()]
+    (kept,) = (row for row in rows if row["value"] == b"kept")
+    assert len(rows) == 101 and "not UTF-8" in kept["headers"][0]["key"]
 
 
 def test_large_records_make_short_batches(servers):

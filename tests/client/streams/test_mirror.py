@@ -20,6 +20,7 @@ from loggos.client.mirror.topic_copy import MIRROR_TRANSACTION_RECORDS
 from loggos.host.processes import child_environment
 from loggos.testing import start_cluster
 from tests.chaos.releases import released
+from tests.client.streams.odd_headers import write_with_latin1_header
 from tests.skip_ledger import has_released_commit
 
 confluent_kafka = pytest.importorskip("confluent_kafka")
@@ -181,6 +182,13 @@ def copied(link: Link) -> Link:
     link.source.put(b"a", b"b")
     assert link.run().records == 2
     return link
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_a_header_name_that_is_not_utf8_is_named(copied: Link) -> None:
+    write_with_latin1_header(copied.source.servers, copied.source.name, b"c")
+    copied.refuses("/0 at offset 2, because a name is not UTF-8")
 
 
 @pytest.mark.slow

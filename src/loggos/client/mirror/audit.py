@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from loggos.client import kafka_admin
 from loggos.client.mirror.checkpoints import Checkpoint, translate_offset
 from loggos.client.mirror.cluster import MirrorCluster, TopicSnapshot
+from loggos.client.streams.librdkafka import headers_of
 from loggos.protocols.kafka.topic_config import COMPACT, DELETE
 
 COPY_AGAIN: Final = "Delete the topic at the target to copy it again, or continue with --accept-differences"
@@ -126,7 +127,7 @@ class TopicAudit:
         copy = self.target_cluster.first_record(name, number, last.target - 1, last.target)
         if original is None or copy is None:  # compacted, or a transaction marker
             return True
-        if (original.key(), original.value(), original.headers()) != (copy.key(), copy.value(), copy.headers()):
+        if (original.key(), original.value(), headers_of(original)) != (copy.key(), copy.value(), headers_of(copy)):
             self.on_difference(
                 f"the last copied record of {name}/{number} differs from its original: one of the topics was re-created"
             )

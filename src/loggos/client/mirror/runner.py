@@ -17,6 +17,7 @@ from loggos.client.mirror.checkpoints import CHECKPOINT_TOPIC, Checkpoints, tran
 from loggos.client.mirror.cluster import STALLED_S, MirrorCluster, TopicSnapshot
 from loggos.client.mirror.topic_copy import TopicCopy
 from loggos.client.mirror.writer import MirrorWriter
+from loggos.client.streams.records import TopicError
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
 from loggos.protocols.kafka.errors import Code
 from loggos.protocols.kafka.topic_config import SCHEMA
@@ -110,6 +111,8 @@ class Mirror:
                     target.reconnect()
                 except KafkaException as error:
                     failures.append(KafkaFailure(f"{name} was copied in part; the next run resumes: {error.args[0].str()}"))
+                except TopicError as error:
+                    failures.append(KafkaFailure(f"{name} was copied in part: {error}. Copy it with another client"))
             self._catch_up(target, checkpoints)
             source.reconnect()  # a broker may have restarted during the copy
             target.reconnect()

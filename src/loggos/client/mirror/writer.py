@@ -13,6 +13,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from loggos.base.limits import KAFKA_RECORD_BYTES_MAX
 from loggos.client.mirror.checkpoints import CHECKPOINT_TOPIC, Checkpoint
 from loggos.client.mirror.cluster import TIMEOUT_S, MirrorCluster
+from loggos.client.streams.librdkafka import headers_of
 
 BATCH_BYTES: Final = 1_000_000  # librdkafka's default
 
@@ -68,7 +69,7 @@ class MirrorWriter:
                     record.partition(),
                     delivered,
                     timestamp=timestamp,
-                    headers=record.headers(),
+                    headers=headers_of(record),
                 )
         except KafkaException:  # an earlier record has failed the transaction, and its error says why
             self._producer.flush(TIMEOUT_S)

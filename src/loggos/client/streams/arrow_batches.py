@@ -25,6 +25,7 @@ from loggos.client.streams.librdkafka import (
     KafkaError,
     KafkaException,
     TopicPartition,
+    headers_of,
     new_client,
 )
 from loggos.client.streams.records import TopicError
@@ -295,8 +296,8 @@ class _BatchBuilder:
 
 def _headers_of(record: Any) -> Any:
     try:
-        return record.headers()
-    except (SystemError, UnicodeDecodeError):  # confluent-kafka gives no access to any header of such a record
+        return headers_of(record)
+    except TopicError:
         return [("(a header's name is not UTF-8)", None)]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from operator import methodcaller
 from typing import Any, Final
 
 from loggos.base.errors import ClientError
@@ -40,6 +41,17 @@ COMMON: Final[Mapping[str, Any]] = {
     "receive.message.max.bytes": RESPONSE_BYTES_MAX,
     "log_level": 3,
 }
+# For a name that is not UTF-8, `headers` sets an exception and still returns. Python notices that only in an indirect call.
+_CALL_HEADERS: Final = methodcaller("headers")
+
+
+def headers_of(record: Any) -> Any:
+    """Return a record's headers, or None if it has none. Raises TopicError."""
+    try:
+        return _CALL_HEADERS(record)
+    except SystemError, UnicodeDecodeError:
+        place = f"{record.topic()}/{record.partition()} at offset {record.offset()}"
+        raise TopicError(f"confluent-kafka cannot read the headers in {place}, because a name is not UTF-8") from None
 
 
 def new_client[C](kind: Callable[[dict[str, Any]], C], servers: str, settings: Mapping[str, Any]) -> C:

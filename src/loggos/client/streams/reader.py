@@ -33,6 +33,7 @@ from loggos.client.streams.librdkafka import (
     KafkaException,
     Message,
     TopicPartition,
+    headers_of,
     new_client,
 )
 from loggos.client.streams.lookup import LOOKUP_S, LookupTimeout, TopicLookup, TopicState
@@ -157,8 +158,8 @@ class TopicReader[T]:
     def headers(self) -> list[tuple[str, bytes | None]]:
         """Return the headers of the record that `next` returned last. There are none if a name is not UTF-8."""
         try:
-            return self._last.headers() or []
-        except (UnicodeDecodeError, SystemError):
+            return headers_of(self._last) or []
+        except TopicError:
             return []
 
     def _advance(self, timeout: float | None, is_last_wait: bool) -> bool:
