@@ -31,7 +31,7 @@ from loggos.base.tabular.delimited import SAMPLE_ROWS, CsvReader, Dialect, Row
 from loggos.base.tabular.extra_rows import ExtraRows
 from loggos.base.tabular.row_dicts import CsvOptions
 
-# A name of VARCHAR, for words among which there may be so many values that cell_types.py would raise a Doubt.
+# DuckDB's alias of VARCHAR. It marks a text column that may also hold numbers or dates, which cell_types.py must then check.
 MAYBE_IN_DOUBT: Final = "TEXT"
 _TAIL_BYTES: Final = 16 << 10  # at the end of a file, which are parsed to judge its last rows
 _TAIL_LINES: Final = 2 * SAMPLE_ROWS  # if those have more bytes: the last rows, and as many to compare them with
