@@ -1,6 +1,7 @@
 """Copies of many files take few requests, and end as copies one by one would."""
 
 import random
+import signal
 import subprocess
 import sys
 import threading
@@ -209,6 +210,42 @@ def test_ctrl_c_ends_a_concurrent_download_and_leaves_no_draft(tmp_path):
         queue.add(Transfer("f", "f", 3 << 20, download))
         assert is_writing.wait(60)
         raise KeyboardInterrupt
+    assert not list(tmp_path.iterdir())
+
+
+STUCK_COPY = """
+import sys, threading
+from contextlib import nullcontext
+from fsspec.callbacks import Callback
+from loggos.client.files.atomic_write import atomic_local_file
+from loggos.client.files.transfers import Transfer, TransferQueue
+
+def copy(callback):
+    with atomic_local_file(sys.argv[1]):
+        print("writing", flush=True)
+        threading.Event().wait()
+
+with TransferQueue(lambda transfer: nullcontext(Callback())) as queue:
+    queue.add(Transfer("f", "f", 3 << 20, copy, is_download=sys.argv[2] == "download"))
+"""
+
+
+@pytest.mark.parametrize("kind", ["download", "upload"])
+def test_ctrl_c_ends_a_program_whose_nodes_do_not_respond(tmp_path, kind):
+    """An upload first waits to delete its draft, until Ctrl-C is pressed again."""
+    program = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)" + STUCK_COPY
+    command = [sys.executable, "-c", program, str(tmp_path / "f"), kind]
+    with subprocess.Popen(command, env=child_environment(), stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout.readline() == b"writing\n"
+            process.send_signal(signal.SIGINT)
+            if kind == "upload":
+                with pytest.raises(subprocess.TimeoutExpired):
+                    process.wait(2)
+                process.send_signal(signal.SIGINT)
+            assert process.wait(60) == -signal.SIGINT
+        finally:
+            process.kill()
     assert not list(tmp_path.iterdir())
 
 

@@ -58,7 +58,8 @@ def _copy_files(shell: FsShell, mirror: Mirror, dry_run: bool, threads: str | No
         transfers.total = sum(mirror.sizes.values())
         for names in mirror.rounds():  # Each group of names must be finished before the next begins.
             for step in mirror.steps(names):
-                transfers.add(Transfer(step.name, step.name, mirror.sizes[step.name], partial(sync_file, step), step.is_quick))
+                size = mirror.sizes[step.name]
+                transfers.add(Transfer(step.name, step.name, size, partial(sync_file, step), step.is_quick, step.is_download))
             transfers.finish()
     unlisted = [] if dry_run else mirror.unlisted(sorted(copied))
     for name in unlisted:

@@ -7,6 +7,7 @@ name, so a late first request is harmless. Only standard WebHDFS operations are 
 
 from __future__ import annotations
 
+import atexit
 import errno
 import os
 import posixpath
@@ -36,9 +37,25 @@ def is_temporary(path: str) -> bool:
     return _HIDDEN.fullmatch(posixpath.basename(path)) is not None
 
 
-def create_local_file(path: str, allowed: int) -> IO[bytes]:
-    """Create a local file that has at most the `allowed` permission bits from its first moment. Raises FileExistsError."""
-    return open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o666 & allowed))
+@contextmanager
+def create_local_draft(path: str, allowed: int) -> Iterator[IO[bytes]]:
+    """Create a local file that has at most the `allowed` permission bits from its first moment. Raises FileExistsError.
+
+    If the program exits while a thread is still in the block, the file is removed.
+    """
+    writer = os.getpid()
+
+    def remove() -> None:
+        if os.getpid() == writer:  # A forked child inherits the handler.
+            with suppress(FileNotFoundError):
+                os.remove(path)
+
+    with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o666 & allowed)) as file:
+        atexit.register(remove)
+        try:
+            yield file
+        finally:
+            atexit.unregister(remove)
 
 
 @contextmanager
@@ -58,7 +75,7 @@ def atomic_local_file(path: str, allowed: int = ALL_BITS) -> Iterator[IO[bytes]]
     if is_replacing:
         allowed = os.stat(path).st_mode & bits_of_readers(allowed)
     try:
-        with create_local_file(temporary, allowed) as file:
+        with create_local_draft(temporary, allowed) as file:
             if is_replacing:  # whose mode the umask must not narrow
                 os.chmod(temporary, allowed)
             yield file

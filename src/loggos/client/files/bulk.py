@@ -84,7 +84,7 @@ def downloads(fs: Any, plan: Sequence[Planned], **options: Any) -> Iterator[Tran
             yield Transfer(source, target, len(fetched.content), partial(_save, fetched, target), is_quick=True)
         else:
             known_size = size if fetched is None else fetched.status["length"]
-            yield Transfer(source, target, known_size, partial(fs.get_file, source, target, **options))
+            yield Transfer(source, target, known_size, partial(fs.get_file, source, target, **options), is_download=True)
 
 
 def local_size(path: str) -> int | None:

@@ -158,11 +158,12 @@ class DirectoryMirror:
     def _step(self, name: str, original: bytes | None, copy: bytes | None) -> Step:
         """Return the step for a file, given its content in the source and in the target, as far as these have been read."""
         write = partial(self._copy, name, original)
+        is_local = self._target.is_local
         if original is not None and copy is not None:
             with suppress(OSError):  # `is_same` raises it again, where it is reported.
                 is_same = self._may_be_same(name) and original == copy
-                return Step(name, lambda: is_same, write, is_quick=is_same or self._target.is_local)
-        return Step(name, partial(self.is_same, name), write, is_quick=original is not None and self._target.is_local)
+                return Step(name, lambda: is_same, write, is_quick=is_same or is_local)
+        return Step(name, partial(self.is_same, name), write, is_quick=original is not None and is_local, is_download=is_local)
 
     def _has_file_of_same_size(self, name: str) -> bool:
         in_target = self._target_entries.get(name, {})

@@ -3,14 +3,18 @@
 Copying a small file is mostly waiting for the cluster, which syncs many files as quickly as one, so files are copied
 concurrently. A file of several blocks is copied in the caller's thread, where Ctrl-C also interrupts the long wait for its
 checksum. Errors and progress are always reported in the caller's thread, in the order in which it waits for the copies.
+
+The threads are daemons, because a program joins those of a ThreadPoolExecutor when it exits, even if no node responds.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, wait
+from concurrent.futures import CancelledError, Future, wait
 from contextlib import AbstractContextManager, contextmanager, suppress
-from threading import Lock
+from queue import SimpleQueue
+from threading import Thread
 from typing import Any, Final, NamedTuple, Self
 
 from fsspec.callbacks import Callback
@@ -18,12 +22,14 @@ from fsspec.callbacks import Callback
 from loggos.client.files.limits import CONCURRENT_BYTES_MAX, IDLE_CONNECTIONS_MAX, MEMORY_BYTES, PART_BYTES
 
 _PROGRESS_S: Final = 0.1  # how often the progress of another thread is reported
+_INTERRUPTED_DOWNLOADS_S: Final = 1.0  # how long they are waited for; their drafts are also removed when the program exits
 
 
 class Transfer(NamedTuple):
     """The copy of one file or directory. `copy` makes it, and takes an fsspec progress callback.
 
     `size` is None for a directory or if it is unknown. A transfer `is_quick` if it sends no request, and so needs no thread.
+    It `is_download` if its target is local.
     """
 
     source: str
@@ -31,6 +37,7 @@ class Transfer(NamedTuple):
     size: int | None
     copy: Callable[[Any], object]
     is_quick: bool = False
+    is_download: bool = False
 
     @property
     def buffered_bytes(self) -> int:
@@ -45,21 +52,16 @@ Watch = Callable[[Transfer], AbstractContextManager[Any]]
 class _Running(Callback):  # type: ignore[misc]
     """A transfer in a pool thread. It is that copy's progress callback, and ends the copy there once it `is_cancelled`."""
 
-    def __init__(self, transfer: Transfer, pool: ThreadPoolExecutor) -> None:
+    def __init__(self, transfer: Transfer) -> None:
         super().__init__()
         self.transfer = transfer
         self.is_cancelled = False
-        self._claim = Lock()
         self._outcome: Future[None] = Future()
-        try:
-            pool.submit(self._run)
-        except RuntimeError:  # The main thread has ended, as in an `atexit` handler, or no thread can be started.
-            self._run()
 
-    def _run(self) -> None:
-        if not self._claim.acquire(blocking=False):  # A pool that could not start a thread still queues the work.
-            return
+    def run(self) -> None:
+        """Make the copy, unless it is cancelled, and keep its error for `wait`."""
         try:
+            self.call()
             self.transfer.copy(self)
         except BaseException as error:
             self._outcome.set_exception(error)
@@ -84,7 +86,9 @@ class TransferQueue:
 
     def __init__(self, watch: Watch, threads: int = IDLE_CONNECTIONS_MAX) -> None:
         self._watch = watch
-        self._pool = ThreadPoolExecutor(threads)
+        self._threads: list[Thread] = []
+        self._threads_max = threads
+        self._waiting = SimpleQueue[_Running | None]()  # None ends a thread
         self._pending_max = 2 * threads
         self._pending: dict[str, _Running] = {}  # by target path
         self._pending_bytes = 0
@@ -98,8 +102,24 @@ class TransferQueue:
             return
         while len(self._pending) >= self._pending_max or self._pending_bytes + transfer.buffered_bytes > CONCURRENT_BYTES_MAX:
             self._finish_oldest()
-        self._pending[transfer.target] = _Running(transfer, self._pool)
+        if len(self._threads) < self._threads_max:
+            self._start_thread()
+        if not self._threads:
+            self._run_here(transfer)
+            return
+        self._pending[transfer.target] = running = _Running(transfer)
         self._pending_bytes += transfer.buffered_bytes
+        self._waiting.put(running)
+
+    def _start_thread(self) -> None:
+        thread = Thread(target=self._work, name="loggos-transfer", daemon=True)
+        with suppress(RuntimeError):  # The interpreter is shutting down, or has too many threads.
+            thread.start()
+            self._threads.append(thread)
+
+    def _work(self) -> None:
+        for running in iter(self._waiting.get, None):
+            running.run()
 
     def _run_here(self, transfer: Transfer) -> None:
         try:
@@ -124,14 +144,26 @@ class TransferQueue:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         try:
-            if kind is None:
+            if error is None:
                 self.finish()
+        except BaseException as raised:
+            error = raised
+            raise
         finally:
-            for running in self._pending.values():
-                running.is_cancelled = True
-            self._pool.shutdown(cancel_futures=True)
+            self._close(is_interrupted=isinstance(error, KeyboardInterrupt))
+
+    def _close(self, is_interrupted: bool) -> None:
+        """Cancel the pending transfers, and wait for the threads. Only an upload's own thread can delete its draft."""
+        for running in self._pending.values():
+            running.is_cancelled = True
+        for _ in self._threads:
+            self._waiting.put(None)
+        can_leave = is_interrupted and all(running.transfer.is_download for running in self._pending.values())
+        deadline = time.monotonic() + _INTERRUPTED_DOWNLOADS_S
+        for thread in self._threads:
+            thread.join(deadline - time.monotonic() if can_leave else None)
 
 
 def run_transfers(

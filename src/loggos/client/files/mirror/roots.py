@@ -22,7 +22,7 @@ from fsspec.implementations.local import LocalFileSystem
 
 from loggos.base.file_modes import ALL_BITS, Permissions, allowed_bits, bits_below
 from loggos.base.fs_glob import ANY_DEPTH, FileInfo, glob_entries
-from loggos.client.files.atomic_write import create_local_file, is_temporary
+from loggos.client.files.atomic_write import create_local_draft, is_temporary
 from loggos.client.files.copy_modes import local_permissions, permissions_of
 from loggos.client.files.errors import os_error
 from loggos.client.files.limits import PIECE_BYTES, SMALL_BYTES
@@ -167,7 +167,7 @@ class Root:
             return self.fs.open(self.top + name, "wb")
         with suppress(FileNotFoundError):
             os.remove(self.top + name)
-        return create_local_file(self.top + name, allowed)
+        return create_local_draft(self.top + name, allowed)
 
     def create_directory(self, name: str, allowed: int) -> None:
         """Create a directory with at most the `allowed` permission bits, unless it exists. The name "" is the root."""

@@ -12,13 +12,14 @@ OnProgress = Callable[[int], object]  # takes the number of bytes of a chunk tha
 class Step(NamedTuple):
     """How to mirror the file `name`. `is_same` says whether the target has an exact copy, and `copy` makes and verifies one.
 
-    Both may raise OSError. A step `is_quick` if neither sends a request.
+    Both may raise OSError. A step `is_quick` if neither sends a request, and `is_download` if its target is local.
     """
 
     name: str
     is_same: Callable[[], bool]
     copy: Callable[[OnProgress], None]
     is_quick: bool = False
+    is_download: bool = False
 
 
 def one_by_one(names: Iterable[str], is_same: Callable[[str], bool], copy: Callable[[str, OnProgress], None]) -> Iterator[Step]:
