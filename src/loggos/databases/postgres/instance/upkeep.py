@@ -31,6 +31,7 @@ logger = logging.getLogger("loggos.postgres")
 FAILED_STARTS_MAX: Final = 5
 CALM_S: Final = 15.0  # between the checks of an instance that gives no sign of a change; Patroni logs each that it notices
 STALLED_CHECKS: Final = 10  # in a row, after which a standby that neither streams nor replays looks for the cause
+STARTING_CHECKS: Final = 5  # after so many, a standby that does not open yet has the primary write a record
 HANDOVER_S: Final = 10  # for which a stopping primary waits until a standby is synchronous
 _OLDEST_SEGMENT: Final = "SELECT min(right(name, 16)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"
 
@@ -52,6 +53,7 @@ class Upkeep:
         self._position = 0
         self._limits_position = 0
         self._stalled_checks = 0
+        self._starting_checks = 0
         self._failure = ""
         self._signs: object = None  # from before the last status
         self._calm_until_s = 0.0
@@ -86,6 +88,7 @@ class Upkeep:
                 if status["state"] == "starting":  # After a rewind, it stays so until it has replayed the primary's WAL.
                     position = awaited_position(self._instance.data)
                     self._follow_replay(position, is_waiting=position > 0)
+                    self._hasten_opening()
         except DatabaseError as error:
             if self._has_run and str(error) != self._failure:
                 logger.warning("the instance's upkeep failed: %s", error)
@@ -109,6 +112,16 @@ class Upkeep:
         if self._stalled_checks >= STALLED_CHECKS:
             self._stalled_checks = 0
             self._clone_if_left_behind()
+
+    def _hasten_opening(self) -> None:
+        """Have the primary commit an empty transaction, which waits for no standby.
+
+        A rewound standby opens once it has replayed up to where the primary was about to write. At the start of a page, that
+        position follows the page's header, so only a further record reaches it, and an idle primary writes none.
+        """
+        self._starting_checks += 1
+        if self._starting_checks % STARTING_CHECKS == 0:
+            self._primary().sql("SELECT pg_current_xact_id()", database="postgres")
 
     def _saved_strictness(self) -> bool:
         """Read Patroni's copy of the shared configuration, which spares a request in each check."""
