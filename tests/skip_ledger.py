@@ -201,7 +201,6 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-chromium": lambda: not any(map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))),
     "no-h2load": lambda: shutil.which("h2load") is None,
     "no-haproxy": lambda: shutil.which("haproxy") is None,
-    "no-pidfd": lambda: not hasattr(os, "pidfd_open"),  # as in conda-forge's Python
     "no-mount": lambda: not may_mount(),
     "no-pid-namespace": lambda: not may_make_pid_namespace(),
     "no-network-namespace": lambda: not may_make_networks(),

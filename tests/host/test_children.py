@@ -126,7 +126,7 @@ async def waits(env: Environment, given: bytes) -> None:
     await asyncio.Event().wait()
 
 
-@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this Python has no pidfd")
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 def test_the_first_child_may_have_been_forked_ahead(tmp_path: Path) -> None:
     """In a process of its own: this one has threads."""
     script = f"import tests.host.test_children as t; from pathlib import Path; t.play_ahead(Path({str(tmp_path)!r}))"

@@ -1,7 +1,7 @@
 """Forks a child before the node has a thread or an event loop, so that a child process starts at once.
 
 The child has everything imported already, and waits for a request that names its program. Later children are fresh interpreters
-(children.py). This needs pidfd, so it works only on Linux; elsewhere the first start is merely slower.
+(children.py). Only Linux forks, because macOS's libraries are not safe after a fork; there the first start is merely slower.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ import asyncio
 import os
 import signal
 import sys
+import threading
+from contextlib import suppress
 from typing import Final
 
 from loggos.host.child import EXIT_FAILED, main
@@ -41,13 +43,16 @@ class PreforkedProcess:
         self.stdout = asyncio.StreamReader()
         await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(self.stdout), os.fdopen(self._output, "rb"))
         self._ended = loop.create_future()
-        descriptor = os.pidfd_open(self.pid)
-        loop.add_reader(descriptor, self._on_exit, loop, descriptor)
+        threading.Thread(target=self._await_exit, args=(loop,), name="child-exit", daemon=True).start()
         os.write(self._stdin_fd, request)
 
-    def _on_exit(self, loop: asyncio.AbstractEventLoop, descriptor: int) -> None:
-        loop.remove_reader(descriptor)
-        os.close(descriptor)
+    def _await_exit(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Wait in a thread, because conda's Python has no pidfd. The loop reaps the child, so it never signals a reused pid."""
+        os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT)
+        with suppress(RuntimeError):  # The loop is closed.
+            loop.call_soon_threadsafe(self._on_exit)
+
+    def _on_exit(self) -> None:
         os.close(self._stdin_fd)
         _, status = os.waitpid(self.pid, 0)
         self._ended.set_result(os.waitstatus_to_exitcode(status))
@@ -64,11 +69,11 @@ class PreforkedProcess:
 
 
 def prefork(directory: str) -> PreforkedProcess | None:
-    """Fork an idle child that will later run on this data directory, or return None on a system without pidfd.
+    """Fork an idle child that will later run on this data directory, or return None on another system than Linux.
 
     Call it before any thread or event loop exists.
     """
-    if not hasattr(os, "pidfd_open"):
+    if sys.platform != "linux":
         return None
     child_stdin, parent_writes = os.pipe()
     parent_reads, child_stdout = os.pipe()
