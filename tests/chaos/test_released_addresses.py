@@ -74,7 +74,9 @@ def test_urls_keep_their_tls_until_a_change_is_applied_to_upgraded_nodes(tmp_pat
             fleet.cli("fleet", "restart", "shop.web")
             rebooted = variables(fleet)
             assert has_former_variables(rebooted)
-            assert rebooted.keys() == former.keys() | {"PGAPPNAME"}  # which only labels connections, so every workload gets it
+            pooled = {name: name.replace("_POOLED", "") for name in rebooted if "_POOLED" in name}
+            assert pooled and all(rebooted[name] == rebooted[direct] for name, direct in pooled.items())
+            assert rebooted.keys() == former.keys() | pooled.keys() | {"PGAPPNAME"}  # which only labels connections
             wait_for(lambda: connects(WITH_TLS, rebooted), "the databases", poll_s=1)
             apply(fleet, tmp_path, FLEET_FILE)
             assert variables(fleet) == rebooted

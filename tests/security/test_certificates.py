@@ -1,8 +1,8 @@
 """Which certificates nodes and clients accept, as time passes and files change. The handshakes run in memory."""
 
-import os
 import shutil
 import ssl
+import sys
 import time
 from contextlib import suppress
 
@@ -134,7 +134,7 @@ def test_a_node_serves_and_renews_although_its_files_are_gone(secrets, company, 
     shutil.rmtree(tmp_path)
     node.offset_s = 0
     assert handshake(client_context(company.certificate), with_own.all.current().for_clients)
-    assert (node.serve_client() != first) == hasattr(os, "memfd_create")  # on Linux, a renewal writes to no disk
+    assert (node.serve_client() != first) == (sys.platform == "linux")  # on Linux, a renewal writes to no disk
 
 
 def test_a_certificate_of_the_operators_ca_opens_no_port_for_nodes(secrets, company, tmp_path):

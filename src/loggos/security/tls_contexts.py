@@ -10,6 +10,7 @@ import logging
 import os
 import re
 import ssl
+import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -26,6 +27,7 @@ logger = logging.getLogger(__name__)
 CLUSTER_SERVER_NAME: Final = "node.loggos.internal"
 RENEW_AFTER_S: Final = 30 * 86_400  # a third of a certificate's lifetime
 _CLOCK_STEP_S: Final = 3_600  # if the clock is set back by more, the certificate is issued again
+_MFD_CLOEXEC: Final = 1
 NO_CHECK_TIME: Final = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which `ssl` does not name
 PEM_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
@@ -203,11 +205,21 @@ def _temporary_file(text: str, directory: Path) -> Iterator[str]:
 
     On Linux the file is in memory, so that a full disk prevents neither a start nor a renewal. Elsewhere it is in `directory`.
     """
-    is_in_memory = hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd")
-    with open(os.memfd_create("loggos"), "w") if is_in_memory else tempfile.NamedTemporaryFile("w", dir=directory) as file:
+    is_in_memory = sys.platform == "linux" and os.path.isdir("/proc/self/fd")
+    with open(_create_in_memory(), "w") if is_in_memory else tempfile.NamedTemporaryFile("w", dir=directory) as file:
         file.write(text)
         file.flush()
         yield f"/proc/self/fd/{file.fileno()}" if is_in_memory else file.name
+
+
+def _create_in_memory() -> int:
+    """Do what `os.memfd_create` does, which conda's Python lacks. Raises OSError."""
+    import ctypes  # here, so that a client does not load it
+
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"loggos", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
 
 
 def _context(*, is_server: bool) -> ssl.SSLContext:
