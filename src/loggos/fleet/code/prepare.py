@@ -93,6 +93,7 @@ def _provide_build(archive: IO[bytes], sha256: str, request: Request, environmen
     from loggos.fleet.code.downloads import cache_variables, using
     from loggos.fleet.code.inputs import build_inputs, files_digest
     from loggos.fleet.code.stored import Stored
+    from loggos.fleet.code.toolchains import without_toolchains
 
     work = Path.cwd()
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("UV_INDEX_", REQUEST_VARIABLE))}
@@ -101,8 +102,8 @@ def _provide_build(archive: IO[bytes], sha256: str, request: Request, environmen
     builds = Builds(Path(request.builds))
     files = BuildFiles(request.build_inputs, request.build_only)
 
-    def key_on_node() -> str:
-        return _key_on_node(files_digest(archive, sha256, request, lock), request, variables)
+    def key_on_node(**changed: str) -> str:
+        return _key_on_node(files_digest(archive, sha256, request, lock), request, variables | changed)
 
     def build() -> None:
         files.unpack_inputs(archive, work, _log)
@@ -112,8 +113,9 @@ def _provide_build(archive: IO[bytes], sha256: str, request: Request, environmen
         finish(work, files, _log)
 
     def build_for_cluster() -> None:
-        key = key_on_node()
-        if builds.has(key) and not request.rebuild:  # from before an upgrade, and the index may be unreachable
+        path = variables.get("PATH", "")
+        key = next(filter(builds.has, (key_on_node(), key_on_node(PATH=without_toolchains(path)))), "")
+        if key and not request.rebuild:  # from before an upgrade, and the index may be unreachable
             builds.provide(key, work, build)
             settle(work)
         else:

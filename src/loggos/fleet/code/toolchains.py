@@ -33,6 +33,11 @@ def program_folders(system: Sequence[str], environment: Mapping[str, str]) -> li
     return list(dict.fromkeys([system[0], GO_FOLDER, *system, *user_folders]))
 
 
+def without_toolchains(path: str) -> str:
+    """Return a PATH without what `program_folders` adds to the system's folders. Builds of 0.15.0 are stored under that."""
+    return re.sub(rf":{GO_FOLDER}(?=:)|(?<=:/bin):.*", "", path)
+
+
 def registry_settings(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the variables that make npm, pnpm, Yarn and Go use a user's registries from another $HOME.
 
