@@ -85,7 +85,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("src/loggos/client/fleet/service.py", "Watcher.poll"): "supervision: what fails is reported to the follower, and repeated",
     ("src/loggos/base/run_ahead.py", "start_in_thread.run"): "raised again in the thread that waits",
     ("src/loggos/base/run_ahead.py", "change_all"): "the first is raised again once the changes under way have ended",
-    ("src/loggos/client/files/transfers.py", "_Running._run"): "raised again in the thread that waits",
+    ("src/loggos/client/files/transfers.py", "_Running.run"): "raised again in the thread that waits",
     ("src/loggos/cli/proxy_process.py", "RouterFollower._in_loop.call"): "the error is raised again in the watcher's thread",
     ("src/loggos/files/s3/router.py", "S3Server.handle"): "supervision: what fails is answered with 500, and reported",
     ("src/loggos/files/webhdfs/router.py", "WebHdfsServer.handle"): "supervision: what fails is answered with 500, and reported",
