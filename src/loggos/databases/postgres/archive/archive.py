@@ -43,10 +43,16 @@ _SEGMENT_END: Final = SEGMENT_BYTES.to_bytes(4, "little")
 _FRAME_BYTES_MAX: Final = 80_000  # No frame of Snappy's framing format is longer.
 _FRAME_BYTES_MIN: Final = 9  # a header, a checksum, and one byte of data
 _FRAME_HEADER_BYTES: Final = 4
-# This runs before each of Barman's programs. Python has no variables for these settings.
-_BARMAN_SETUP: Final = """import multiprocessing.util
-multiprocessing.set_start_method("fork")  # or each worker would import boto3 again
-multiprocessing.util.get_temp_dir()  # or Barman would delete its manager's socket, and wait a second for that process to end
+# This runs before each of Barman's programs. It makes the slowest import, and waits for a word on its input, which is empty if
+# the caller has ended. Python has no variables for the other settings.
+_BARMAN_SETUP: Final = """import multiprocessing.util, os, sys
+if os.environ.pop("LOGGOS_BARMAN_WAITS", ""):
+    import boto3
+    if not sys.stdin.read():
+        os._exit(1)
+if sys.platform == "linux":
+    multiprocessing.set_start_method("fork")  # or each worker would import boto3 again
+    multiprocessing.util.get_temp_dir()  # or Barman would delete its manager's socket, and wait a second for that process to end
 """
 _MANIFEST: Final = "contents.json"
 # These two files are in the launcher's working directory. The program is a copy of archive_command.py.
@@ -229,13 +235,24 @@ class Archive:
 
     def back_up(self, generation: int, login: Mapping[str, str]) -> None:
         """Take a base backup of the server that libpq's variables `login` name."""
+        with self.loading_backup(generation, login) as back_up:
+            back_up()
+
+    @contextmanager
+    def loading_backup(self, generation: int, login: Mapping[str, str]) -> Iterator[Callable[[], None]]:
+        """Yield a function that does what `back_up` does. Barman loads meanwhile, so the block can first start the server."""
         # Each job is a process, and the size of an upload's parts follows from --max-archive-size. Both count against the
         # database's memory, so both are kept low. Snappy is used because Barman runs gzip only at its slowest level.
         options = ("--snappy", "--immediate-checkpoint", "--jobs=1", "--max-archive-size=20GB")
-        self._run(self._barman("backup", generation, *options), login)
-        if of_generation := [backup for backup in self.backups() if backup.generation == generation]:
-            taken = of_generation[-1]
-            self.record(taken, taken.damage)
+
+        def back_up() -> None:
+            run()
+            if of_generation := [backup for backup in self.backups() if backup.generation == generation]:
+                taken = of_generation[-1]
+                self.record(taken, taken.damage)
+
+        with self._loading(self._barman("backup", generation, *options), login) as run:
+            yield back_up
 
     def record(self, backup: BaseBackup, damage: str | None) -> None:
         """Write a base backup's contents.json, with the present sizes of its tars, and `damage` as in `BaseBackup.damage`."""
@@ -253,7 +270,7 @@ class Archive:
 
     def download(self, backup: BaseBackup, directory: Path) -> None:
         """Unpack a base backup into an empty directory."""
-        self._run(self._barman("restore", backup.generation, backup.id, str(directory)), {})
+        self._run(self._barman("restore", backup.generation, backup.id, str(directory)))
 
     def backups(self, founded: float = math.inf) -> list[BaseBackup]:
         """Return the complete base backups of all generations up to `founded`, the oldest first."""
@@ -291,7 +308,7 @@ class Archive:
                     self._delete(s3, f"{failed.generation}/base/{failed.id}/")
         for backup in catalog:
             if backup.end_ms and backup not in kept and backup.generation in generations:
-                self._run(self._barman("backup-delete", backup.generation, f"--backup-id={backup.id}"), {})
+                self._run(self._barman("backup-delete", backup.generation, f"--backup-id={backup.id}"))
                 with self._client() as s3:
                     self._delete(s3, f"{backup.generation}/base/{backup.id}/")
 
@@ -342,20 +359,37 @@ class Archive:
         options = (f"--endpoint-url={self._variables['AWS_ENDPOINT_URL']}", f"--read-timeout={READ_TIMEOUT_S}")
         return [f"barman-cloud-{verb}", *options, f"s3://{self.bucket}", str(generation), *arguments]
 
-    def _run(self, command: Sequence[str], login: Mapping[str, str]) -> None:
-        """Run a program of Barman, with libpq's variables `login`. Raises DatabaseError with the cause from its output."""
+    def _run(self, command: Sequence[str]) -> None:
+        with self._loading(command, {}) as run:
+            run()
+
+    @contextmanager
+    def _loading(self, command: Sequence[str], login: Mapping[str, str]) -> Iterator[Callable[[], None]]:
+        """Load a program of Barman, with libpq's variables `login`, and yield the function that runs it.
+
+        That function raises DatabaseError with the cause from the program's output.
+        """
+
+        def run() -> None:
+            barman.communicate(b"run")
+            if barman.returncode:
+                output.seek(0)
+                raise DatabaseError(f"{command[0]} failed: {last_error(output.read()) or f'exit code {barman.returncode}'}")
+
         # Barman binds a socket below $TMPDIR, and a socket's path may have only 107 bytes, so $TMPDIR gets a short name. Barman
         # names backups by the local time, so its time zone is fixed.
         short = "/proc/self/cwd" if os.path.exists("/proc/self/cwd") else "/tmp"
-        variables = {**self._variables, **login, "TMPDIR": short, "TZ": "UTC"}
+        variables = {**self._variables, **login, "TMPDIR": short, "TZ": "UTC", "LOGGOS_BARMAN_WAITS": "1"}
         # The output goes to a file, because the workers of a killed Barman would keep a pipe open.
         with tempfile.TemporaryDirectory() as scratch, tempfile.TemporaryFile("w+", errors="replace") as output:
-            if sys.platform == "linux":
-                Path(scratch, "sitecustomize.py").write_text(_BARMAN_SETUP)
-                variables["PYTHONPATH"] = os.pathsep.join(filter(None, (scratch, variables.get("PYTHONPATH"))))
-            if code := subprocess.call(command, env=variables, cwd=scratch, stdout=output, stderr=output):
-                output.seek(0)
-                raise DatabaseError(f"{command[0]} failed: {last_error(output.read()) or f'exit code {code}'}")
+            Path(scratch, "sitecustomize.py").write_text(_BARMAN_SETUP)
+            variables["PYTHONPATH"] = os.pathsep.join(filter(None, (scratch, variables.get("PYTHONPATH"))))
+            barman = subprocess.Popen(command, env=variables, cwd=scratch, stdin=subprocess.PIPE, stdout=output, stderr=output)
+            with barman:
+                try:
+                    yield run
+                finally:
+                    barman.kill()
 
 
 def last_error(output: str) -> str:

@@ -111,17 +111,19 @@ def first_backup(instance: Instance, archive: Archive, directory: Path) -> dict[
     The backup precedes the first commit, so that every generation with commits can be recovered. Return the error of each
     extension that could not be created. Raises DatabaseError if such an extension is among the `added_modules`.
     """
-    set_passwords(instance, directory)
-    logger.warning("taking the first base backup of generation %d", int(instance.scope))
-    with running(instance, directory, {}):
-        reconcile(instance.server, instance.logins)  # Recovered data has the logins of an earlier time, or of another database.
-        reconcile_internal(partial(instance.server.sql, database="postgres"), instance.logins.internal)
-        # This needs a running server. In single-user mode, an extension would get a system OID, and pg_dump would omit it.
-        failures = create_extensions(instance.server, instance.postgres.extensions)
-        if required := {name: reason for name, reason in failures.items() if name in instance.added_modules}:
-            raise DatabaseError(module_warnings(instance, required)[0])
-        with hastening_backup(directory):
-            archive.back_up(int(instance.scope), instance.server.libpq("postgres"))
+    with archive.loading_backup(int(instance.scope), instance.server.libpq("postgres")) as back_up:
+        set_passwords(instance, directory)
+        logger.warning("taking the first base backup of generation %d", int(instance.scope))
+        with running(instance, directory, {}):
+            # Recovered data has the logins of an earlier time, or of another database.
+            reconcile(instance.server, instance.logins)
+            reconcile_internal(partial(instance.server.sql, database="postgres"), instance.logins.internal)
+            # This needs a running server. In single-user mode, an extension would get a system OID, and pg_dump would omit it.
+            failures = create_extensions(instance.server, instance.postgres.extensions)
+            if required := {name: reason for name, reason in failures.items() if name in instance.added_modules}:
+                raise DatabaseError(module_warnings(instance, required)[0])
+            with hastening_backup(directory):
+                back_up()
     return failures
 
 
