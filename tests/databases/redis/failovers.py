@@ -69,7 +69,7 @@ class Outcome(NamedTuple):
 class Site(failovers.Site):
     """It has the machines and the faults of PostgreSQL's site."""
 
-    def _set_up(self, stack):
+    def _set_up(self, stack, *_):
         self.writes = []
         self.failures = []
         self.variables = {}
