@@ -114,7 +114,8 @@ def test_a_node_that_is_alone_finishes_the_request_in_its_proxy_and_returns(tmp_
             return probe.connect_ex(address) != 0
 
     with machines(tmp_path, 1 + len(lost)) as fleet:
-        fleet.apply(web("web", "one", 1, routes=("*",), timing=PATIENT))
+        here = LabelConstraint("node", "=", ("1",))  # or a node that returns first could get the replica
+        fleet.apply(web("web", "one", 1, routes=("*",), timing=PATIENT, constraints=(here,)))
         fleet.wait_for_replicas("web", [1])
         fleet.apply(default_proxy())
         wait_until_served(fleet.proxies[:1], "any", {"one 1"})
