@@ -129,7 +129,7 @@ def test_a_bad_change_is_refused_and_restarts_nothing(fleet, folder, line, reaso
 def test_a_change_that_fails_only_at_the_start_is_reverted(fleet, folder):
     done = apply(fleet, folder, BASE + 'settings = { work_mem = "3MB", ssl_ciphers = "none-such" }', check=False)
     assert done.returncode == 1
-    assert "cipher" in done.stdout + done.stderr, done.stdout
+    assert "PostgreSQL does not start: could not set the cipher list" in done.stdout, done.stdout
     wait_for(lambda: setting(fleet, "work_mem") == "2MB")
 
 

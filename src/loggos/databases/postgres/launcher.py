@@ -197,7 +197,7 @@ def _supervise(
             waiting.restore_markers()
             upkeep.check(log.lines)
             if upkeep.cannot_start:
-                raise DatabaseError("PostgreSQL does not start: its reason is in the lines above")
+                raise DatabaseError(f"PostgreSQL does not start: {log.last_fatal or 'its reason is in the lines above'}")
     except KeyboardInterrupt:
         keeper.check(is_last=True)
         with ending_clients(instance.data):

@@ -16,6 +16,7 @@ WINDOW_S: Final = 10  # The rate is averaged over at least this long.
 LINE_BYTES_MAX: Final = 64 << 10  # a longer line is copied in pieces
 # This matches, after an optional SQLSTATE, the errors for reserved slots, max_connections, and a role's or a database's limit.
 _REFUSAL: Final = re.compile(rb"FATAL:  (\w{5}: )?(remaining connection slots|sorry, too many clients|too many connections for)")
+_FATAL: Final = re.compile(rb"(?:FATAL|PANIC):  (?!(?:\w{5}: )?the database system is)(.+)")  # but not for an early client
 
 
 class Refusals:
@@ -23,6 +24,7 @@ class Refusals:
 
     def __init__(self) -> None:
         self.lines = 0  # This counts all log lines, so that other code can notice that the server has logged something.
+        self.last_fatal = ""  # PostgreSQL's last fatal error, which says why a start has failed
         # Every log line sets this event, which wakes the health check.
         self.has_logged = Event()
         self.listeners: list[Callable[[], None]] = []  # Each is called for every line, and must not block.
@@ -39,6 +41,8 @@ class Refusals:
                 listener()
             if _REFUSAL.search(line):
                 self._count += 1
+            if fatal := _FATAL.search(line):
+                self.last_fatal = fatal[1].decode(errors="replace")
             with suppress(OSError):  # Reading continues even if the sink fails, because PostgreSQL would block on a full pipe.
                 sink.write(line)
                 sink.flush()
