@@ -41,11 +41,11 @@ SERVICES: Final = (
 
 # Measured with three nodes on one 2-core machine, 100-byte values, and fdatasync on a quorum before every acknowledgement (see
 # bench/RESULTS.md). Run `loggos bench coordination` to measure another machine.
-WRITES_PER_S: Final = 20_573.0  # 50 clients, one write at a time each
-WRITES_PIPELINED_PER_S: Final = 104_703.0
-READS_PER_S: Final = 48_905.0
-WRITE_MS: Final = 0.84  # one client, median
-FAILOVER_MS: Final = 17.1  # median after the leader is killed
+WRITES_PER_S: Final = 12_194.0  # 50 clients, one write at a time each
+WRITES_PIPELINED_PER_S: Final = 69_301.0
+READS_PER_S: Final = 50_558.0
+WRITE_MS: Final = 1.39  # one client, median
+FAILOVER_MS: Final = 38.0  # median after the leader is killed
 ITEM_KB_MAX: Final = 1024.0  # the maximum size of one request
 TREE_GB_MAX: Final = 2.0  # rule of thumb: every node keeps the tree in memory and loads it at startup
 CLIENTS_MAX: Final = 10_000  # rule of thumb: sessions per cluster
