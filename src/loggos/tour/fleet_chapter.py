@@ -80,7 +80,7 @@ def _absences(admin: AdminClient) -> dict[int, int]:
 
 
 class FleetChapter:
-    """One run of the tour's chapter on the fleet. `directory` gets a copy of the shop, and the nodes' logs."""
+    """One run of the tour's chapter on the fleet. `directory` gets a copy of the shop, and the logs."""
 
     def __init__(self, directory: Path, screen: TourScreen) -> None:
         self.directory = directory
@@ -270,7 +270,8 @@ class FleetChapter:
         return self._wait(replicas, f"{REPLICAS} ready replicas of the API")
 
     def _copy_logs(self) -> None:
-        """Save the nodes' logs, because the cluster deletes its data when it stops."""
+        """Save the logs of the nodes, the proxies and the other tasks, because the cluster deletes its data when it stops."""
         data = Path(self._cluster.nodes[0]["data"]).parent
-        for path in (*data.glob("*.log"), *data.glob("*/*.log"), *data.glob("*/*/process.log")):
+        patterns = ("*.log", "*/*.log", "*/*/process.log", "*/logs/*/std*.[0-9]", "*/logs/*/source.json")
+        for path in (path for pattern in patterns for path in data.glob(pattern)):
             shutil.copyfile(path, self.directory / "-".join(path.relative_to(data).parts))

@@ -17,7 +17,7 @@ from loggos.tour.report import check_section, seconds_ms, section, table
 STEP_S: Final = 0.5  # the time step of the throughput plot
 PHASE_COLUMNS: Final = ("", "took", "orders", "failed", "p50", "p99")
 PREDICTION_COLUMNS: Final = ("the API's CPU", "requests/s", "cores", "off by")
-LOGS: Final = "the nodes' logs"
+LOGS: Final = "the logs of the nodes and tasks"
 
 
 class Order(NamedTuple):
@@ -75,7 +75,7 @@ def run_checks(history: FleetHistory) -> list[CheckResult]:
     """Check the update, the recovery from each fault, and that no order was lost."""
     update = history.phases["update"]
     updating = history.during(update)
-    errors = [order.error for order in updating if order.error]
+    errors = [f"{update.end_s - order.sent_s:.2f} s before its end: {order.error}" for order in updating if order.error]
     old = sum(order.version == "1" for order in history.orders if order.sent_s >= update.end_s)
     rolled = f"{len(errors)} of {len(updating):,} orders failed{f' ({errors[0]})' if errors else ''}"
     pids = history.pids_after_kill

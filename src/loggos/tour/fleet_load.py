@@ -11,10 +11,12 @@ from typing import Final
 
 from loggos.base.http_request import http_request
 from loggos.base.limits import TOUR_WAIT_S
+from loggos.base.retrying import poll
 from loggos.tour.fleet_checks import Order
 
 HOST: Final = "shop.localhost"  # the route in the shop's fleet file
 CONNECTIONS_MAX: Final = 64  # further orders wait in the client, and that time counts towards their latency
+POLL_S: Final = 0.01
 
 
 def request(proxy: str, method: str, path: str) -> tuple[int, bytes]:
@@ -35,13 +37,16 @@ class Customers:
         self._proxy = proxy
         self._began_s = began_s
         self._placed: list[Future[None]] = []
+        self._due_s = time.monotonic()  # of the first order that is not in `_placed`
         self._is_over = threading.Event()
         self._pool = ThreadPoolExecutor(CONNECTIONS_MAX, "customer")
         self._thread = threading.Thread(target=self._run, name="customers", daemon=True)
         self._thread.start()
 
     def settle(self) -> None:
-        """Wait until the orders that have been placed so far are in `orders`."""
+        """Wait until the orders that have been due so far are in `orders`. On a busy machine, some have yet to be placed."""
+        now_s = time.monotonic()
+        poll(lambda: self._due_s > now_s or self._is_over.is_set(), TOUR_WAIT_S, POLL_S)
         wait([each for each in self._placed if not each.cancelled()], TOUR_WAIT_S)  # `wait` would not count those as done
 
     def stop(self) -> None:
@@ -51,10 +56,9 @@ class Customers:
         self._pool.shutdown(wait=False, cancel_futures=True)
 
     def _run(self) -> None:
-        due_s = time.monotonic()
-        while not self._is_over.wait(max(due_s - time.monotonic(), 0)):
-            self._placed.append(self._pool.submit(self._order, due_s))
-            due_s += 1 / self.per_s
+        while not self._is_over.wait(max(self._due_s - time.monotonic(), 0)):
+            self._placed.append(self._pool.submit(self._order, self._due_s))
+            self._due_s += 1 / self.per_s
 
     def _order(self, due_s: float) -> None:
         status, body = request(self._proxy, "POST", "/orders?product=tea")
