@@ -55,7 +55,7 @@ WITHOUT_CLUSTER = lines("""
 SUCCEED = lines("""
     status; top; sql 'from system.topics'; members ls; members token; members maintain 1 --cancel; secure status
     members prefer --cancel; access-key create admin; access-key ls; volume ls
-    user add u; user ls; user set-roles u; user rotate u; grant u files /u; grants; revoke u files /u; user rm u
+    user add u --reuse-name; user ls; user set-roles u; user rotate u; grant u files /u; grants; revoke u files /u; user rm u
     client-config kazoo --directory .; secure update-profile; alert ls; secret ls; table ls; group ls; job ls; job prune --dry-run
     znode create /z; znode set /z 1; znode get /z; znode ls; znode tree /z; znode quota ls; znode rm /z
     lock ls; lock show /l; lock why /l; lock delay; fleet apps; fleet ls; fleet why; fleet certificates; db ls
