@@ -64,3 +64,11 @@ def test_so_does_a_cluster(tmp_path: Path, number: signal.Signals) -> None:
 @pytest.mark.parametrize("begin", [pytest.param((), id="any process"), AS_FIRST])
 def test_any_other_command_ends_as_killed(begin: tuple[str, ...]) -> None:
     assert signalled(begin, "typer", signal.SIGTERM, "--version") == (128 + signal.SIGTERM if begin else -signal.SIGTERM)
+
+
+def test_a_command_learns_of_its_childrens_exits_even_if_its_parent_ignores_them() -> None:
+    program = (
+        "import signal, subprocess, sys; from loggos.cli.process_setup import prepare_process;"
+        "signal.signal(signal.SIGCHLD, signal.SIG_IGN); prepare_process(); sys.exit(subprocess.call('exit 7', shell=True))"
+    )
+    assert subprocess.run([sys.executable, "-c", program], env=child_environment(), timeout=DEADLINE_S).returncode == 7

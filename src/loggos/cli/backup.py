@@ -26,7 +26,7 @@ from loggos.backups.scheduled.client import ScheduleClient, location_of
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.sizes import format_size
 from loggos.cli.backup_drill import drill, print_protections, protection_keys, read_protections, status
-from loggos.cli.backup_output import Url, conclude, format_time, unwind_on_stop_signals, working
+from loggos.cli.backup_output import Url, conclude, format_time, working
 from loggos.cli.backup_schedule import dismiss, schedule_app
 from loggos.cli.backup_take_over import take_over
 from loggos.cli.connection import AdminOptions
@@ -51,6 +51,7 @@ from loggos.cli.restore_source import (
 )
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
+from loggos.host.signals import unwind_on_stop_signals
 from loggos.protocols.api.security import SECURITY_CALLER
 from loggos.security.node_directory import own_node_directory
 

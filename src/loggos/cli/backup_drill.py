@@ -30,7 +30,7 @@ from loggos.backups.repository.verify_and_prune import Progress
 from loggos.backups.scheduled.client import ScheduleClient, location_of
 from loggos.base.durations import duration
 from loggos.base.errors import ConfigError
-from loggos.cli.backup_output import format_time, unwind_on_stop_signals, working
+from loggos.cli.backup_output import format_time, working
 from loggos.cli.backup_schedule import find_schedule
 from loggos.cli.connection import AdminOptions
 from loggos.cli.environment import exported
@@ -40,6 +40,7 @@ from loggos.cli.framework import JsonOption
 from loggos.cli.passphrase import PassphraseFileOption, open_repository
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
+from loggos.host.signals import unwind_on_stop_signals
 
 _IF_FOLDER_SURVIVES: Final = "If the cluster were lost, but not this folder:"
 _DATA_NAMES: Final = {

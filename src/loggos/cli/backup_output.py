@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import sys
 import time
 from collections.abc import Iterator
@@ -18,7 +17,6 @@ from loggos.base.sizes import format_size
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, situation_of, warn
 from loggos.cli.terminal import erase_line, progress_bar
 from loggos.client.admin_api import AdminError
-from loggos.host.signals import stop_signals
 
 _REDRAW_S: Final = 0.1
 _LINE_EVERY_S: Final = 10.0
@@ -29,13 +27,6 @@ Url = Annotated[str, Argument(metavar="URL", help="A folder, or an fsspec URL su
 def format_time(wall_ms: int) -> str:
     """Return a time in UTC."""
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(wall_ms / 1000))
-
-
-def unwind_on_stop_signals() -> None:
-    """Make SIGTERM and SIGHUP end the command by an exception, as Ctrl-C does, so that it releases its lock and its lease."""
-    for number in stop_signals():
-        if number != signal.SIGINT:
-            signal.signal(number, lambda received, _: sys.exit(128 + received))
 
 
 def conclude(outcome: Outcome, as_json: bool, details: str = ".") -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from types import FrameType
 
 INIT_PID = 1  # the first process of a container
@@ -26,6 +27,13 @@ def exit_on_stop_signals(*, is_graceful: bool) -> None:
             signal.signal(number, lambda *_: os._exit(0))
     elif os.getpid() == INIT_PID:
         signal.signal(signal.SIGTERM, _exit_as_killed)
+
+
+def unwind_on_stop_signals() -> None:
+    """Make SIGTERM and SIGHUP end the command by an exception, as Ctrl-C does, so that it frees its locks and drafts."""
+    for number in stop_signals():
+        if number != signal.SIGINT:
+            signal.signal(number, lambda received, _: sys.exit(128 + received))
 
 
 def _exit_as_killed(number: int, _: FrameType | None) -> None:
