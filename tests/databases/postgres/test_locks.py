@@ -158,6 +158,13 @@ def test_refusals_are_counted_while_the_log_is_passed_on():
     assert [refusals.rate(now_s) for now_s in (2, WINDOW_S, WINDOW_S + 2)] == [5 / WINDOW_S, 5 / WINDOW_S, 0]
 
 
+def test_the_last_fatal_error_is_kept_with_its_own_detail():
+    log = b"FATAL:  recovery aborted\nDETAIL:  max_connections = 5\nLOG:  shutting down\nDETAIL:  other\n"
+    refusals = Refusals()
+    refusals.copy_log(io.BytesIO(log + b"FATAL:  the database system is starting up\nDETAIL:  early\n"), io.BytesIO())
+    assert refusals.last_fatal == "recovery aborted: max_connections = 5"
+
+
 def specs_of(keys, defaults=""):
     text = f'[application]\nname = "shop"\n{keys}\n[defaults]\ncode = false\n{defaults}\n[service.web]\ncommand = "serve"'
     return {spec.name: spec for spec in parse_fleet_file(text, Path("fleet.toml")).specs}

@@ -17,6 +17,7 @@ LINE_BYTES_MAX: Final = 64 << 10  # a longer line is copied in pieces
 # This matches, after an optional SQLSTATE, the errors for reserved slots, max_connections, and a role's or a database's limit.
 _REFUSAL: Final = re.compile(rb"FATAL:  (\w{5}: )?(remaining connection slots|sorry, too many clients|too many connections for)")
 _FATAL: Final = re.compile(rb"(?:FATAL|PANIC):  (?!(?:\w{5}: )?the database system is)(.+)")  # but not for an early client
+_DETAIL: Final = re.compile(rb"DETAIL:  (.+)")
 
 
 class Refusals:
@@ -34,6 +35,7 @@ class Refusals:
 
     def copy_log(self, source: IO[bytes], sink: IO[bytes]) -> None:
         """Pass PostgreSQL's log on until it ends, and count the refusals in it."""
+        fatal = None  # the match in the previous line
         while line := source.readline(LINE_BYTES_MAX):
             self.lines += 1
             self.has_logged.set()
@@ -41,6 +43,9 @@ class Refusals:
                 listener()
             if _REFUSAL.search(line):
                 self._count += 1
+            detail = _DETAIL.search(line)
+            if fatal and detail:
+                self.last_fatal += f": {detail[1].decode(errors='replace')}"
             if fatal := _FATAL.search(line):
                 self.last_fatal = fatal[1].decode(errors="replace")
             with suppress(OSError):  # Reading continues even if the sink fails, because PostgreSQL would block on a full pipe.
