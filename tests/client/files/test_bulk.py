@@ -249,6 +249,42 @@ def test_ctrl_c_ends_a_program_whose_nodes_do_not_respond(tmp_path, kind):
     assert not list(tmp_path.iterdir())
 
 
+def test_sigterm_ends_the_command_for_files_like_ctrl_c(tmp_path):
+    setup = "import sys; from loggos.cli.process_setup import prepare_process; prepare_process(); del sys.argv[1]"
+    command = [sys.executable, "-c", setup + STUCK_COPY, "fs", str(tmp_path / "f"), "download"]
+    with subprocess.Popen(command, env=child_environment(), stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout.readline() == b"writing\n"
+            process.terminate()
+            assert process.wait(60) == 128 + signal.SIGTERM
+        finally:
+            process.kill()
+    assert not list(tmp_path.iterdir())
+
+
+FINISHED_AT_EXIT = """
+import atexit, sys, threading
+from loggos.client.files.atomic_write import atomic_local_file
+
+def download():
+    with atomic_local_file(sys.argv[1]) as file:
+        has_begun.set()
+        is_exiting.wait()
+        file.write(b"whole")
+
+has_begun, is_exiting = threading.Event(), threading.Event()
+worker = threading.Thread(target=download, daemon=True)
+atexit.register(lambda: (is_exiting.set(), worker.join()))
+worker.start()
+has_begun.wait()
+"""
+
+
+def test_a_program_can_wait_for_its_download_while_it_exits(tmp_path):
+    subprocess.run([sys.executable, "-c", FINISHED_AT_EXIT, str(tmp_path / "f")], env=child_environment(), timeout=60, check=True)
+    assert (tmp_path / "f").read_bytes() == b"whole"
+
+
 def test_four_files_of_a_block_are_copied_at_once_and_a_larger_one_in_the_callers_thread():
     together = threading.Barrier(4, timeout=60)
     threads = []

@@ -75,7 +75,7 @@ def _confirm_surplus(shell: FsShell, mirror: Mirror, threads: str | None) -> Non
 
     with open_transfers(shell, threads) as transfers:
         for name in mirror.surplus:
-            transfers.add(Transfer(name, name, 0, partial(confirm, name)))
+            transfers.add(Transfer(name, name, 0, partial(confirm, name), is_download=True))
 
 
 @fs_command("mirror", PANEL, has_json=True, takes_urls=True)

@@ -7,7 +7,6 @@ name, so a late first request is harmless. Only standard WebHDFS operations are 
 
 from __future__ import annotations
 
-import atexit
 import errno
 import os
 import posixpath
@@ -16,7 +15,9 @@ import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from threading import Thread, current_thread
 from typing import IO, Any, Final
+from weakref import WeakKeyDictionary
 
 from loggos.base.file_modes import ALL_BITS, bits_of_readers
 from loggos.client.errors import ConnectError, OutcomeUnknown
@@ -25,6 +26,7 @@ from loggos.client.files.limits import LOST_RESPONSES_MAX, PIECE_BYTES
 from loggos.client.files.webhdfs import WebHdfs
 
 _HIDDEN: Final = re.compile(r"\.loggos-[0-9a-f]{24}\._COPYING_")
+_local_drafts: Final = WeakKeyDictionary[Thread, str]()  # the last one of each thread
 
 
 def temporary_path(path: str) -> str:
@@ -37,25 +39,17 @@ def is_temporary(path: str) -> bool:
     return _HIDDEN.fullmatch(posixpath.basename(path)) is not None
 
 
-@contextmanager
-def create_local_draft(path: str, allowed: int) -> Iterator[IO[bytes]]:
-    """Create a local file that has at most the `allowed` permission bits from its first moment. Raises FileExistsError.
+def create_local_draft(path: str, allowed: int) -> IO[bytes]:
+    """Create a local file that has at most the `allowed` permission bits from its first moment. Raises FileExistsError."""
+    _local_drafts[current_thread()] = path
+    return open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o666 & allowed))
 
-    If the program exits while a thread is still in the block, the file is removed.
-    """
-    writer = os.getpid()
 
-    def remove() -> None:
-        if os.getpid() == writer:  # A forked child inherits the handler.
-            with suppress(FileNotFoundError):
-                os.remove(path)
-
-    with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o666 & allowed)) as file:
-        atexit.register(remove)
-        try:
-            yield file
-        finally:
-            atexit.unregister(remove)
+def remove_local_draft(thread: Thread) -> None:
+    """Remove the draft of a thread that nobody waits for any longer, unless it has been published."""
+    if path := _local_drafts.get(thread):
+        with suppress(FileNotFoundError):
+            os.remove(path)
 
 
 @contextmanager

@@ -19,17 +19,18 @@ from typing import Any, Final, NamedTuple, Self
 
 from fsspec.callbacks import Callback
 
+from loggos.client.files.atomic_write import remove_local_draft
 from loggos.client.files.limits import CONCURRENT_BYTES_MAX, IDLE_CONNECTIONS_MAX, MEMORY_BYTES, PART_BYTES
 
 _PROGRESS_S: Final = 0.1  # how often the progress of another thread is reported
-_INTERRUPTED_DOWNLOADS_S: Final = 1.0  # how long they are waited for; their drafts are also removed when the program exits
+_INTERRUPTED_DOWNLOADS_S: Final = 1.0  # how long they are waited for
 
 
 class Transfer(NamedTuple):
     """The copy of one file or directory. `copy` makes it, and takes an fsspec progress callback.
 
     `size` is None for a directory or if it is unknown. A transfer `is_quick` if it sends no request, and so needs no thread.
-    It `is_download` if its target is local.
+    It `is_download` if it writes only to the local disk.
     """
 
     source: str
@@ -152,7 +153,7 @@ class TransferQueue:
             error = raised
             raise
         finally:
-            self._close(is_interrupted=isinstance(error, KeyboardInterrupt))
+            self._close(is_interrupted=isinstance(error, KeyboardInterrupt | SystemExit))
 
     def _close(self, is_interrupted: bool) -> None:
         """Cancel the pending transfers, and wait for the threads. Only an upload's own thread can delete its draft."""
@@ -162,8 +163,12 @@ class TransferQueue:
             self._waiting.put(None)
         can_leave = is_interrupted and all(running.transfer.is_download for running in self._pending.values())
         deadline = time.monotonic() + _INTERRUPTED_DOWNLOADS_S
-        for thread in self._threads:
-            thread.join(deadline - time.monotonic() if can_leave else None)
+        try:
+            for thread in self._threads:
+                thread.join(deadline - time.monotonic() if can_leave else None)
+        finally:
+            for thread in filter(Thread.is_alive, self._threads):
+                remove_local_draft(thread)
 
 
 def run_transfers(
