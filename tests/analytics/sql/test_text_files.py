@@ -56,7 +56,7 @@ def test_another_encoding_must_be_named(query):
 @pytest.mark.full
 def test_a_long_file_has_the_rows_of_a_job(query):
     odd = ['"x\ny",z\n', ",\n", '"",""\n', 'a"b, "c"\n', "a,b,,\n", '"a""b",\r\n\n']
-    text = "p,q\n" + "".join("1,2\n" * (GROUP_LINES + 1) + line for line in odd)
+    text = "p,q\n" + "".join("u,v\n" * (GROUP_LINES + 1) + line for line in odd)  # among numbers, text would be a heading
     blocks = RecordReader(iter(text.splitlines(True)), "", CsvOptions(), 1000, print).blocks()
     assert query("FROM '@a.csv'", a_csv=text) == [(row["p"] or None, row["q"] or None) for block in blocks for row in block]
     with pytest.raises(SqlError, match=f"line {len(text.splitlines()) + 1} has 3 fields"):
