@@ -8,11 +8,13 @@ import tomllib
 from tests.chaos.releases import require_history
 from tests.docs import installation
 from tests.guest.image import ROOT, build_wheel, printed
+from tests.guest.python_mirror import PYTHON
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 AS_ADMIN = "export LOGGOS_PROFILE=/etc/loggos/admin.profile;"
 AS_ALICE = "export LOGGOS_PROFILE=alice.profile;"
 ROOT_RELEASE = "0ca8ef90"  # 0.7.0, whose installed node runs as root
+OLD_NAMES = f"/opt/loggos/lib/python{PYTHON}/site-packages/earlier_release.pth"
 WEBHOOK = r"""
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -34,6 +36,10 @@ def copy_wheel(guest, commit=None):
     build_wheel(guest.shared / "dist", commit)
     shutil.copytree(ROOT / "examples", guest.shared / "examples", dirs_exist_ok=True)
     guest.run("rm -rf dist; cp -r /srv/shared/dist /srv/shared/examples .; rm /srv/shared/dist/*")
+    if commit:  # The proxy of early releases needs this name, which the guest's Python lacks if it is a copy of conda's.
+        guest.write(OLD_NAMES, "import socket; socket.TCP_NOTSENT_LOWAT = 25")
+    else:
+        guest.run(f"rm -f {OLD_NAMES}")
 
 
 def install_wheel(guest, commit=None):
