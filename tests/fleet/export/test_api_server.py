@@ -111,7 +111,7 @@ def test_a_redis_is_accepted(apply: Apply, tmp_path: Path) -> None:
         ("Europe/Berlin", "Europe/Berlim", "spec.timeZone"),
         ("  name: report\n", f"  name: {'r' * 53}\n", "no more than 52"),
         ("  name: cache\n", "  name: my_cache\n", "metadata.name"),
-        ('value: "false"', "value: false", "cannot unmarshal bool"),
+        ("value: 'false'", "value: false", "cannot unmarshal bool"),
         ("terminationGracePeriodSeconds: 22", "terminationGracePeriodSeconds: 9", "preStop.sleep"),
     ],
 )
