@@ -85,7 +85,7 @@ def make_mistakes(guest):
     guest.run("sed 's/= 8080$/= 2181/' node.toml > /etc/loggos/node.toml")
     assert "give each its own" in guest.run("sudo loggos restart", code=2)
     guest.run("mv node.toml /etc/loggos; chmod 700 /opt/loggos")
-    assert "install Loggos in /opt" in guest.run("sudo loggos init --install", code=2)
+    assert "install Loggos and its Python in /opt" in guest.run("sudo loggos init --install", code=2)
     guest.run("chmod 755 /opt/loggos")
     assert unit(guest, "loggos", "MainPID") == node
 
