@@ -126,7 +126,7 @@ def test_the_certificate_must_name_the_host(broker):
 def test_a_schema_is_a_file_on_apache_kafka(broker, tmp_path):
     at = options(broker, USER)
     command = ("topic", "schema", "set", "orders", "--columns", "pieces int from n", *at)
-    with pytest.raises(LoggosError, match="store no schemas"):
+    with pytest.raises(LoggosError, match="stores no schemas"):
         run(*command)
     (tmp_path / "orders.json").write_text(run(*command, "--dry-run").stdout)
     result = run("sql", "SELECT sum(pieces) FROM topics.orders", "--format=csv", f"--schema={tmp_path}/orders.json", *at)
