@@ -41,7 +41,7 @@ def deploy(guest, file="examples/notes"):
     assert guest.run("ps -o uid= -C postgres | sort -u") not in ("0", guest.run("ps -o uid= -C gunicorn | sort -u"))
     assert len(guest.run("ps -o uid= -C redis-server -C gunicorn | sort -u").split()) == 2
     # User-Mode Linux lacks CONFIG_INET_DIAG_DESTROY. The probe gets this far only if it has redirected, and has the capability.
-    assert "cannot reset connections: Operation not supported" in guest.run("journalctl -u loggos-runner")
+    assert "cannot list or reset connections: Operation not supported" in guest.run("journalctl -u loggos-runner")
     submit(guest, "/login", f"username=ada&password={notes.PASSWORD}")
 
 
