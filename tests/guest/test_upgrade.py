@@ -39,4 +39,6 @@ def test_an_installed_machine_keeps_its_data_and_its_site(boot):
     guest.run("sudo loggos uninstall --purge --yes")
     assert "the firewall is turned off" in guest.run("sudo loggos init --install --no-firewall")
     assert guest.run("nft list tables") == ""
-    assert "firewall" not in guest.until("sudo loggos status")
+    status = guest.until("sudo loggos status")
+    (note,) = [line for line in status.splitlines() if "firewall" in line]
+    assert status.startswith("no problems") and "open to each other" in note
