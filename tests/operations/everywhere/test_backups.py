@@ -100,7 +100,7 @@ def test_a_restore_without_the_key_of_the_secrets(tmp_path):
             loggos(*words, stdin=b"value", LOGGOS_PROFILE=profile)
         old.kill()
         with watching(cluster_of(restored.start("init", "--restore", folder, "--without-secrets"))) as watch:
-            found = watch.appears("secret_key_missing:1", "alert_undeliverable:former", f"backup_failed:{folder}")
+            found = watch.appears("secret_key_missing:1", "alert_undeliverable:former", f"backup_verify_failed:{folder}")
             assert "key missing" in follow(watch, found["secret_key_missing:1"], "secret ls")
             assert re.search("heartbeat: .*key missing", watch.cli("alert", "ls").stdout)
             assert "The heartbeat is not sent" in fetch(watch.console + "/alerts", watch._token).text

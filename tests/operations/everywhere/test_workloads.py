@@ -61,7 +61,7 @@ def test_services(tmp_path):
         apply(watch, tmp_path / "services", SERVICES.format(outage=outage, site=tmp_path, port=reserved_base(1)))
         apply(watch, tmp_path / "updated", UPDATED)
 
-        apply(watch, tmp_path / "updated", UPDATED.replace("sleep", "slep"), "--detach")
+        apply(watch, tmp_path / "updated", UPDATED.replace("sleep", "$(echo slep)"), "--detach")  # `apply` refuses a plain typo
         outage.touch()
         health.unlink()
         watch.cli("fleet", "scale", "fixed", "2", "--detach")
