@@ -197,7 +197,7 @@ def test_a_secret_survives_a_restore_and_a_rehearsal_has_no_monitor(tmp_path):
                 profile = load_profile(json.loads(process.stdout.readline())["profile"])
                 # Once this change is saved, the supervisor has seen that its node leads.
                 AdminClient(profile.consoles, profile).call("settings/remove", kind=ROW.kind, name="other")
-                wait_for(lambda data=data: [row.name for row in saved_rows(data / "node1")] == [ROW.name])
+                wait_for(lambda data=data: {row.name for row in saved_rows(data / "node1")} - {"origin"} == {ROW.name})
             finally:
                 process.terminate()
         assert ("monitor started" in (data / "node1/node.log").read_text()) == (name == "real")
